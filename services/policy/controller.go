@@ -71,7 +71,8 @@ func newController(l *statelog.Log, b *bus.Bus, log *slog.Logger, outbox *eventl
 	}
 }
 
-// run carries out decisions until ctx ends. It pauses while it yields to another node's policy; see [contention].
+// run publishes the next step of each directory whenever one is due, until ctx ends. Every node may run a controller.
+// To avoid duplicate work, this one pauses while it sees another node's controller at work; see [contention].
 func (c *controller) run(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -101,10 +102,10 @@ func (c *controller) run(ctx context.Context) {
 
 // round takes the next step for the directories that are due.
 //
-// Each stream has its own reader, so the state may contain an effect without its cause, such as a release without the
-// demotion for which another policy requested it. Therefore round first catches up with the streams, and defers any
-// directory that became stale again to the next round. For the others, the state contains every fact that was in the
-// log when they became due.
+// Each control stream has its own reader, so the state may contain an effect without its cause. For example, it may
+// have a release request, but not yet the demotion for which another node's policy service made that request. Therefore
+// round first catches up with the streams. A directory that gets a new fact meanwhile is left to the next round. For
+// the other directories, the state contains every fact that was stored when they became due.
 func (c *controller) round(ctx context.Context, due []events.DirectoryID) {
 	catchUpCtx, cancel := context.WithTimeout(ctx, c.timeouts.CatchUp)
 	defer cancel()
@@ -133,8 +134,9 @@ func (c *controller) yieldDelay() time.Duration {
 	return statelog.Get(c.stateLog, func(st *state.State) time.Duration { return c.contention.delay(st, time.Now()) })
 }
 
-// step decides on directories and publishes the resulting facts. Each fact marks its directory stale again, which
-// triggers the next step.
+// step takes one step for each of the directories: it stores any fence that the step needs, decides, and publishes the
+// resulting facts. When such a fact is folded, its directory becomes due again, which triggers the next step. After an
+// error, the directories are retried later.
 func (c *controller) step(ctx context.Context, ids []events.DirectoryID) {
 	ids, fenced := c.fenceAll(ctx, ids)
 	err := c.stateLog.CommitAll(ctx, func(st *state.State) ([]bus.Batch, error) { return c.plan(st, ids, fenced) })
@@ -143,9 +145,12 @@ func (c *controller) step(ctx context.Context, ids []events.DirectoryID) {
 	}
 }
 
-// plan returns the next fact of each directory, batched by stream, and updates wakes and stale. Each decision sees the
-// load of the earlier ones. fenced has, for each seat, the epoch whose fence is stored in POSITIONS. The caller must
-// hold the lock.
+// plan decides the next step of each directory, and returns the facts to publish, batched by stream. It also schedules
+// the directories that need another decision, at once (c.stale) or at a later time (c.wakes). Each decision sees the
+// load that the earlier decisions put on the nodes.
+//
+// fenced has, for each seat, the epoch whose fence is already stored in the stream POSITIONS. A fact that records a
+// fence is returned only if that fence is stored. The caller must hold the state log's lock.
 func (c *controller) plan(st *state.State, ids []events.DirectoryID, fenced map[events.SeatID]uint64) ([]bus.Batch, error) {
 	var batches []bus.Batch
 	dirsByStream := map[string][]events.DirectoryID{} // the directory of each fact, by stream
@@ -225,8 +230,9 @@ func (c *controller) retry(ids []events.DirectoryID, err error) {
 	})
 }
 
-// emitStalled emits Unassigned once when no live node can host a directory. The notifier emits Assigned when a node
-// acquires it again. The caller must hold the lock.
+// emitStalled emits the event Unassigned when a directory becomes stalled, which means that no live node can host it.
+// It emits the event only once for each stall. The notifier emits Assigned when a node acquires the directory again.
+// The caller must hold the state log's lock.
 func (c *controller) emitStalled(st *state.State, id events.DirectoryID, stalled bool) {
 	if c.unassigned[id] == stalled {
 		return
@@ -311,7 +317,10 @@ func (c *controller) takeDue(at events.Instant) (due []events.DirectoryID, next 
 	return due, next
 }
 
-// takeDueLocked is takeDue for a caller that holds the lock.
+// takeDueLocked returns the directories that need a decision at the given time, and removes them from the schedule.
+// They are those with a new fact (c.stale), and those whose timer has expired (c.wakes). If there are none, it returns
+// any replicas that should move to balance the nodes' loads. next is when to call again, and zero means only after a
+// new fact. The caller must hold the state log's lock.
 func (c *controller) takeDueLocked(st *state.State, at events.Instant) (due []events.DirectoryID, next events.Instant) {
 	due = slices.Collect(maps.Keys(c.stale))
 	clear(c.stale)
@@ -344,8 +353,9 @@ func (c *controller) takeDueLocked(st *state.State, at events.Instant) (due []ev
 	return due, state.Earlier(next, c.nextBalance)
 }
 
-// detectClockSetBack records the time, and reports whether it is earlier than at the last call. All timed decisions are
-// then due at once, or they would be late by the size of the clock step. The caller must hold the lock.
+// detectClockSetBack records the time, and reports whether it is earlier than at the last call. The caller must then
+// make all scheduled decisions at once, or they would be late by the amount that the clock was set back. The caller
+// must hold the state log's lock.
 func (c *controller) detectClockSetBack(at events.Instant) bool {
 	before := c.lastPoll
 	c.lastPoll = at
@@ -355,11 +365,12 @@ func (c *controller) detectClockSetBack(at events.Instant) bool {
 // fencesMax limits how many fences are stored concurrently.
 const fencesMax = 64
 
-// fenceAll stores the fences that the next steps of the directories need. It returns the directories that can proceed,
-// and the epochs up to which their seats are fenced.
+// fenceAll stores the fences that the directories need before their next steps. It returns the directories that can
+// proceed, and for each fenced seat the epoch of its fence. A directory whose fence could not be stored is scheduled
+// for a retry.
 //
-// It first catches up with the streams. A host that has released its seat meanwhile must not be fenced, because the
-// fence would also hit its successor in the same epoch.
+// It first catches up with the streams, to learn whether a host has released its seat meanwhile. Such a host must not
+// be fenced, because the fence would also hit the seat's next host if that has the same epoch.
 func (c *controller) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]events.DirectoryID, map[events.SeatID]uint64) {
 	due := statelog.Get(c.stateLog, func(st *state.State) []*events.PositionsFenced { return st.DueFences(ids, statelog.Now()) })
 	if len(due) == 0 {
@@ -397,8 +408,9 @@ func (c *controller) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]
 	return ready, fenced
 }
 
-// fence makes the log reject further updates from an instance that is gone. This must precede the fact that records the
-// fence. It stores nothing and returns false if the instance has released the seat meanwhile.
+// fence stores f in the stream POSITIONS, which then rejects further updates from a host that is gone. The caller must
+// do this before it publishes the fact that records the fence. fence stores nothing and returns false if the host no
+// longer needs the fence, for example because it has released the seat meanwhile.
 func (c *controller) fence(ctx context.Context, f *events.PositionsFenced) (stored bool, err error) {
 	if !statelog.Get(c.stateLog, func(st *state.State) bool { return st.NeedsFence(f) }) {
 		return false, nil
@@ -410,8 +422,8 @@ func (c *controller) fence(ctx context.Context, f *events.PositionsFenced) (stor
 	}
 }
 
-// fenceOnce replaces the latest fence with f, unless that already covers f's epoch. It returns [bus.ErrOvertaken] if
-// another policy stored a fence meanwhile.
+// fenceOnce makes one attempt to store f as its seat's latest fence. It does nothing if the stored fence already covers
+// f's epoch. It returns [bus.ErrOvertaken] if another node's policy service stored a fence meanwhile.
 func fenceOnce(ctx context.Context, b *bus.Bus, f *events.PositionsFenced) error {
 	newest, err := b.Last(ctx, events.StreamPositions, f.Subject())
 	if err != nil && !errors.Is(err, bus.ErrNotFound) {
@@ -445,8 +457,9 @@ type contention struct {
 	otherSeenAt   time.Time      // when another policy's step was last folded
 }
 
-// observe records the time if a fact is another policy's step, which it recognises by a timestamp other than
-// lastDecidedAt.
+// observe records the time at which a fact was seen, if another node's policy service decided that fact. A decided fact
+// carries the time of its decision. So the fact is another node's if that time differs from lastDecidedAt, the time of
+// this node's latest decisions.
 func (r *contention) observe(fact events.Fact, at time.Time) {
 	decided := r.lastDecidedAt
 	switch f := fact.(type) {
@@ -470,7 +483,9 @@ func (r *contention) observe(fact events.Fact, at time.Time) {
 	}
 }
 
-// delay returns how much longer to leave the work to another policy. Zero or less means not at all.
+// delay returns how much longer this node should leave the decisions to another node's policy service. Zero or less
+// means that it should work now. After it has seen another service at work, a node waits yieldPerNode for each live
+// node whose name sorts before its own. So the first node never waits, and the others resume one after another.
 func (r *contention) delay(st *state.State, at time.Time) time.Duration {
 	nodesAhead := lists.Count(st.Spreads[events.ServiceReplayer], func(h state.Share) bool { return h.Alive && h.Node < r.node })
 	if nodesAhead == 0 || r.otherSeenAt.IsZero() {
@@ -479,8 +494,9 @@ func (r *contention) delay(st *state.State, at time.Time) time.Duration {
 	return time.Duration(nodesAhead)*yieldPerNode - at.Sub(r.otherSeenAt)
 }
 
-// ownersFirst splits directories into those to decide now and later. A directory with standbys whose owner is settled
-// already serves its clients, so a round takes at most one batch of such directories, and fewer if others are waiting.
+// ownersFirst splits the due directories into those to decide in this round and those to defer. A directory with
+// standbys whose owner has already acquired it is serving its clients, so its remaining work is less urgent. A round
+// takes at most one batch of such directories, and only an eighth of a batch if more urgent directories are due.
 func ownersFirst(st *state.State, due []events.DirectoryID) (now, later []events.DirectoryID) {
 	for _, id := range due {
 		if d := st.Directories[id]; d != nil && len(d.Mapping.Copies) > 0 && st.OwnerIsSettled(id) {

@@ -39,7 +39,9 @@ func (w *endWatcher) observe(fact events.Fact) {
 	}
 }
 
-// run checks all pools with replicas until ctx ends. The tree follower also checks each listing that it gets.
+// run periodically looks for replicas whose primaries have removed their directories, in all pools, until ctx ends. The
+// pause between two checks doubles up to a limit, and starts again at its minimum when a host reports that it misses
+// its primary. The [treeFollower] makes the same check whenever it has listed a pool's peers.
 func (w *endWatcher) run(ctx context.Context) {
 	for delay := endPollFirst; ; {
 		select {
@@ -60,7 +62,9 @@ func (w *endWatcher) run(ctx context.Context) {
 	}
 }
 
-// check takes all steps that are due for the orphans of a pool.
+// check finds the replicas of a pool that have no primary at any peer, and asks the peers whether those directories
+// were removed. For each removed directory, it publishes the steps that are due. listings are the peers' lists of
+// directories, and offers has the same directories grouped by name.
 func (w *endWatcher) check(ctx context.Context, pool string, listings []*state.Listing, offers []state.Offer) (err error) {
 	orphans := statelog.Get(w.stateLog, func(st *state.State) []state.Orphan { return st.Orphans(pool, offers) })
 	w.askPeers(ctx, orphans, listings)
@@ -72,7 +76,8 @@ func (w *endWatcher) check(ctx context.Context, pool string, listings []*state.L
 	return err
 }
 
-// askPeers gives the orphans the ends that the answering peers have recorded.
+// askPeers asks each peer that answered its listing whether the orphans' directories were removed by their primaries.
+// It stores the site and time of each reported removal in that orphan's field End, unless End is already set.
 func (w *endWatcher) askPeers(ctx context.Context, orphans []state.Orphan, listings []*state.Listing) {
 	for _, l := range listings {
 		var unknown []string // the histories whose end is not known yet
@@ -91,7 +96,10 @@ func (w *endWatcher) askPeers(ctx context.Context, orphans []state.Orphan, listi
 	}
 }
 
-// settle publishes the steps of one orphan. Each fact commits its step, so any policy can take the next.
+// settle publishes all steps that are due for a replica whose directory was removed at its primary; see
+// [state.State.DecideEnd]. It first collects what the decision needs: the tags of any peer that is a primary of the
+// directory, and the status of the local copy. Each step is a single fact, so if this node dies, another node's policy
+// service can take the next step.
 func (w *endWatcher) settle(ctx context.Context, o state.Orphan, listings []*state.Listing) error {
 	primaries := o.Primaries()
 	for _, c := range primaries {

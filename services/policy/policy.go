@@ -173,8 +173,9 @@ func (s *Service) whenReady(ctx context.Context, run func(context.Context)) erro
 	return nil
 }
 
-// observe passes a fact that has been applied to the state on to the controller, and starts the expiry timer of a new
-// proposal. It runs under the lock.
+// observe passes a fact that has just been applied to the state on to the controller, the sweeper and the watcher of
+// ended replicas. If the fact is a newly proposed promotion, it starts the timer that expires the proposal. It runs
+// under the state log's lock.
 func (s *Service) observe(st *state.State, seq uint64, fact events.Fact) {
 	select {
 	case <-s.ready:

@@ -53,8 +53,9 @@ func (s *sweeper) run(ctx context.Context) {
 	}
 }
 
-// sweep purges the records of the directories that the state no longer knows. It lists the records before it reads the
-// state: a directory is created before its first record, so the state then has every directory that is not gone.
+// sweep purges the messages of removed directories from the stream POSITIONS, once the state no longer knows those
+// directories. It lists the stream's subjects before it reads the state. A directory is created before its first
+// message, so with this order a new directory cannot be mistaken for a removed one.
 func (s *sweeper) sweep(ctx context.Context) error {
 	subjects, err := s.bus.Subjects(ctx, events.StreamPositions)
 	if err != nil {
@@ -84,7 +85,8 @@ func (s *sweeper) sweep(ctx context.Context) error {
 	return nil
 }
 
-// goneOf returns the filters for those subjects of POSITIONS whose directory the state does not know.
+// goneOf finds the subjects of the stream POSITIONS that belong to directories that the state no longer knows. It
+// returns, by directory, the subject filters with which to purge them.
 func goneOf(st *state.State, subjects []string) map[events.DirectoryID][]string {
 	gone := map[events.DirectoryID][]string{}
 	for _, subject := range subjects {

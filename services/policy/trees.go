@@ -46,7 +46,8 @@ type treeFollower struct {
 	timeouts Timeouts
 }
 
-// run adds the peers' directories in followed trees until ctx ends. It reacts at once when the set of trees changes.
+// run polls the peers until ctx ends, and adds a replica for each new directory in a followed tree (a path below which
+// the site mirrors everything). It polls at once when the set of followed trees changes.
 func (t *treeFollower) run(ctx context.Context) {
 	logged := treeProblems{}
 	delay := treePollMin
@@ -110,7 +111,9 @@ func (t *treeFollower) followPools(ctx context.Context, pools []string) pollResu
 	return all
 }
 
-// nextDelay returns the delay before the next poll, given the previous delay.
+// nextDelay returns the delay before the peers are polled again, given the previous delay. The delay is shortest after
+// a poll that added replicas, and otherwise doubles up to treePollIdle. It is extended in proportion to the time that
+// the peers took to reply, so that slow listings are requested less often.
 func (r *pollResult) nextDelay(previous time.Duration) time.Duration {
 	delay := wait.Delay(previous, treePollIdle, 1)
 	if r.added > 0 {
@@ -157,7 +160,10 @@ func (c treeProblems) logNew(log *slog.Logger, current treeProblems) {
 	maps.Copy(c, current)
 }
 
-// followPool adds the directories in followed trees that the pool's peers have and this site lacks.
+// followPool asks a pool's peers for their directories, and adds a replica for each directory that this site lacks and
+// that lies in a followed tree (a path below which the site mirrors everything). It first handles the replicas whose
+// directories were removed at their primaries. The result has the number of added replicas, and the reasons why wanted
+// directories are not followed.
 func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 	r := pollResult{problems: treeProblems{}}
 	poolKey := problemKey{DirectoryName: events.DirectoryName{Pool: pool}}
@@ -214,7 +220,9 @@ func (t *treeFollower) filter(offers []state.Offer, match func(state.Offer, stat
 	})
 }
 
-// addOffers adds directories in one batch, each as `mirror add` would. It decides again if another writer was faster.
+// addOffers adds a replica for each of the peers' directories that should be followed, as `mirror add` would, and
+// returns how many it added. It publishes the facts in one batch. If another writer appended to the stream first, it
+// decides again on the remaining offers.
 func (t *treeFollower) addOffers(ctx context.Context, offers []state.Offer) (added int, err error) {
 	for {
 		var facts []events.Fact
@@ -236,7 +244,8 @@ func (t *treeFollower) addOffers(ctx context.Context, offers []state.Offer) (add
 	}
 }
 
-// trackingFacts returns the facts that add the offers which should be followed.
+// trackingFacts returns a fact that adds a new replica for each offer (the peers' directories of one name) that this
+// site should follow now.
 func trackingFacts(st *state.State, offers []state.Offer) (facts []events.Fact, err error) {
 	for _, o := range offers {
 		v := st.ClassifyOffer(o)
@@ -263,7 +272,10 @@ func (t *treeFollower) handlers() []rpc.Handler {
 	}
 }
 
-// mirrorFollow follows a tree, and immediately adds the directories that already exist in it.
+// mirrorFollow handles the request to mirror everything that peers have at and below a path. It records the request,
+// brings back the removed replicas there whose copies were kept, and at once adds replicas for the directories that
+// already exist. The reply names the peers that did not answer (Silent), and counts the directories that could not be
+// followed (Troubled).
 func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree, error) {
 	at, err := state.CheckName(r.DirectoryName)
 	if err != nil {
@@ -306,7 +318,8 @@ func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree,
 	return tree, nil
 }
 
-// restoreKept brings back the removed replicas of a tree whose copies are kept.
+// restoreKept brings back the replicas at and below a path that an operator has removed, but whose copies were kept.
+// They become visible again and resume following.
 func (t *treeFollower) restoreKept(ctx context.Context, at events.DirectoryName) error {
 	allKept := statelog.Get(t.stateLog, func(st *state.State) []api.Directory { return st.KeptList(at.Pool, statelog.Now()) })
 	for _, kept := range allKept {

@@ -10,7 +10,8 @@ import (
 	"tidemark/services/policy/internal/statelog"
 )
 
-// accessInvite records a key. The NATS servers admit it when they have read the fact, which may be after the reply.
+// accessInvite handles `access invite`: it records a key that may log in to the site, and replies with the site's
+// identity and address. The NATS servers admit the key once they have read the fact, which may be after the reply.
 func (c *Commands) accessInvite(ctx context.Context, r api.InviteRequest) (api.InviteReply, error) {
 	var reply api.InviteReply
 	if err := c.stateLog.CatchUp(ctx, c.timeouts.Quorum, events.StreamInstances); err != nil { // for the nodes' addresses and versions

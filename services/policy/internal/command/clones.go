@@ -16,8 +16,10 @@ import (
 	"tidemark/services/policy/internal/statelog"
 )
 
-// cloneImage answers [api.CloneImage]. It keeps no record of its own: a repeated request finds the directory in the
-// state, and the job or the image at the directory's host.
+// cloneImage answers [api.CloneImage], which makes a new image from a snapshot, and creates the target directory if
+// that is missing. The caller repeats the request until the reply has the image. cloneImage keeps no record of its
+// progress: a repeated request finds the directory in the state, and finds the copy job or the finished image at the
+// directory's host.
 func (c *Commands) cloneImage(ctx context.Context, r api.CloneImageRequest) (api.ClonedImage, error) {
 	r, err := checkCloneImage(r)
 	if err != nil {
@@ -40,7 +42,8 @@ func (c *Commands) cloneImage(ctx context.Context, r api.CloneImageRequest) (api
 	case target.unbuilt:
 		err = c.checkBuild(ctx, r, target, created)
 	case created && target.ClonedFrom != nil:
-		// Without an answer the caller asks again, as if the directory were still being built.
+		// The new directory was built with the image in it. If its host does not answer, the reply has no image, and the
+		// client asks again, as if the directory were still being built.
 		if image, err := api.ImageInfo.Call(ctx, c.host(target.Directory), api.ImageRequest{Image: r.To.Image}); err == nil {
 			cloned.Image = &image
 		}
@@ -84,6 +87,8 @@ type activeDirectory struct {
 	failure fault.Code // of its Error
 }
 
+// describeActive describes a directory by the latest state. It fails if the directory does not exist or is being
+// removed.
 func (c *Commands) describeActive(ctx context.Context, name events.DirectoryName) (activeDirectory, error) {
 	return statelog.Query(ctx, c.stateLog, func(st *state.State) (activeDirectory, error) {
 		d, err := st.FindActive(name)
@@ -98,8 +103,9 @@ func (c *Commands) describeActive(ctx context.Context, name events.DirectoryName
 	})
 }
 
-// createForClone creates the directory of a clone: with the image if it can share the snapshot's files, and otherwise
-// empty. created is false if another request has created the directory meanwhile.
+// createForClone creates the directory that is to hold the clone of a snapshot. If the new directory can share the
+// snapshot's files, it is built with the cloned image in it. Otherwise it starts empty, and the caller must copy the
+// snapshot. created is false if another request has created the directory meanwhile.
 func (c *Commands) createForClone(ctx context.Context, r api.CloneImageRequest) (d activeDirectory, created bool, err error) {
 	from, err := c.findSnapshot(ctx, r)
 	if err != nil {
@@ -121,7 +127,7 @@ func (c *Commands) createForClone(ctx context.Context, r api.CloneImageRequest) 
 	return d, d.ID == made.ID, nil
 }
 
-// findSnapshot has the host of a request's snapshot describe it.
+// findSnapshot asks the host of the source directory to describe the snapshot that r wants to clone.
 func (c *Commands) findSnapshot(ctx context.Context, r api.CloneImageRequest) (*api.CopySource, error) {
 	name := r.From
 	d, err := c.describeActive(ctx, name.DirectoryName)
@@ -132,14 +138,17 @@ func (c *Commands) findSnapshot(ctx context.Context, r api.CloneImageRequest) (*
 	if err == nil && content.ObjectSize == 0 {
 		err = fault.New(fault.Usage, "%s is kept by one node only, and cannot be cloned: export it, and import that", name)
 	}
-	// A driver names the snapshot by UUIDs, and gives a readable name in the metadata.
+	// A storage driver's request names the snapshot by UUIDs, and has a readable name for it in the metadata.
 	shown := cmp.Or(r.Metadata[volumeimage.KeySource], name.String())
 	return &api.CopySource{Directory: d.ID, Name: shown, Content: content}, err
 }
 
-// checkBuild returns nil if a directory that is not built yet will have the image of a request. If building it has
-// failed, checkBuild removes it, so that the name is free for another attempt. The error has the code of the failure,
-// so a caller repeats the request if the source was only restarting.
+// checkBuild handles a clone request whose target directory d is itself a clone that is not built yet. It returns nil
+// if the build is under way and will produce the requested image. created says that this very request has created d.
+//
+// If the build has failed, checkBuild removes the directory, so that the name is free for another attempt. The returned
+// error has the code of the build's failure, so that the client can repeat the request if the source was only
+// restarting.
 func (c *Commands) checkBuild(ctx context.Context, r api.CloneImageRequest, d activeDirectory, created bool) error {
 	switch image := d.ClonedFrom.Image; {
 	case image == nil || image.Name != r.To.Image:
@@ -164,8 +173,9 @@ func (c *Commands) checkBuild(ctx context.Context, r api.CloneImageRequest, d ac
 	return why
 }
 
-// copyImage has the host of an existing directory copy the snapshot. It first asks for the result of an earlier request,
-// which needs no snapshot.
+// copyImage makes the host of the existing directory d copy the requested snapshot into a new image. Its first call
+// names no source, and only asks whether an earlier request has already started or finished the copy. So a repeated
+// request succeeds even if the snapshot no longer exists.
 func (c *Commands) copyImage(ctx context.Context, r api.CloneImageRequest, d api.Directory) (api.ClonedImage, error) {
 	request := api.ImageCopyRequest{Image: r.To.Image, Metadata: r.Metadata, Bandwidth: r.Bandwidth}
 	cloned, err := api.ImageCopy.Call(ctx, c.host(d), request)
@@ -178,7 +188,9 @@ func (c *Commands) copyImage(ctx context.Context, r api.CloneImageRequest, d api
 	return api.ImageCopy.Call(ctx, c.host(d), request)
 }
 
-// host returns the target for the requests about a clone to the host of a directory.
+// host returns the target through which requests about a clone are sent to the host of d. Each request gets a timeout.
+// The target returns an explanatory error if no node serves the directory, or if the host's release is too old for
+// cloning.
 func (c *Commands) host(d api.Directory) api.Target {
 	to := api.Probe(api.ToHost(c.bus.Conn(), d.ID), func() error {
 		return fault.New(fault.Busy, "directory %s is hosted by a release that cannot clone between directories: upgrade node %s", d.Name, d.Node)

@@ -73,7 +73,9 @@ func (c *Commands) catchUpInstances(ctx context.Context) error {
 	return c.stateLog.CatchUp(ctx, c.timeouts.Quorum, events.StreamInstances)
 }
 
-// clusterStatus describes a directory's copies, with the current status from each host.
+// clusterStatus handles `cluster status`. It describes a directory's copies from the state, updates each with the
+// current status from its host, and adds the soft masters' reports on undelivered writes. It also answers while the
+// site's NATS servers have no quorum, and then says so.
 func (c *Commands) clusterStatus(ctx context.Context, r events.DirectoryName) (api.Cluster, error) {
 	name, err := state.CheckName(r)
 	if err != nil {
@@ -126,8 +128,11 @@ func (c *Commands) clusterStatus(ctx context.Context, r events.DirectoryName) (a
 	return *out, nil
 }
 
-// withHostStatus updates a member from its host's reply. While the log is silent no node is recorded as gone, so a
-// missing reply counts as gone.
+// withHostStatus returns the description m of a copy, updated with its host's reply (status or err). owner says whether
+// the host is the directory's owner.
+//
+// logSilent means that the site's NATS servers have no quorum. No node's death can be recorded then, so a host that
+// does not reply is shown as gone. Otherwise a healthy host that does not reply is only shown as pending.
 func withHostStatus(m api.Member, owner bool, status api.Status, err error, logSilent bool) api.Member {
 	switch {
 	case err != nil && logSilent:
@@ -198,7 +203,9 @@ func (c *Commands) nodeRetire(ctx context.Context, r api.Retirement) (api.Retiri
 	return statelog.Get(c.stateLog, func(st *state.State) api.Retiring { return st.RetirementStatus(r, statelog.Now()) }), nil
 }
 
-// querySoftLogs requests a report from each running node in logs, fills the replies into logs, and returns logs.
+// querySoftLogs asks soft masters about the writes that they have not delivered to the owner yet. logs has one entry
+// for each node and directory. querySoftLogs asks each running node once, stores the node's report in its entries, and
+// returns logs. Replied stays false for a node that does not answer within timeout.
 func querySoftLogs(ctx context.Context, nc *nats.Conn, logs []state.SoftLog, timeout time.Duration) []state.SoftLog {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -133,8 +133,8 @@ func (c *Commands) EnableMirroring(ctx context.Context, pool string) (enabled bo
 	return enabled, err
 }
 
-// mirrorDisable stops mirroring in both directions: peers stop following the pool's directories, and its replicas
-// pause. Peers, map and copies stay, and resume when mirroring is enabled again.
+// mirrorDisable stops mirroring of a pool in both directions: peers stop following the pool's directories, and the
+// pool's replicas pause. The peers, the seats and the copies all stay, so mirroring resumes when it is enabled again.
 func (c *Commands) mirrorDisable(ctx context.Context, r api.Pool) (api.Pool, error) {
 	err := c.stateLog.ChangePool(ctx, "disable mirroring of", r.Pool, func(_ *state.State, p *state.Pool) (events.Fact, error) {
 		if !p.Mirroring {
@@ -148,8 +148,9 @@ func (c *Commands) mirrorDisable(ctx context.Context, r api.Pool) (api.Pool, err
 	return c.describePool(r.Pool), nil
 }
 
-// UnpairLocalPools removes a pool from the peers of the selected other pools of this site. Callers do this before they
-// change the pool itself, so that an interrupted removal can be repeated.
+// UnpairLocalPools ends one side of a pool's peerings with other pools of this site. For each such peer of the pool for
+// which selected returns true, it removes the other pool's record of the peering. Callers remove the pool's own record
+// afterwards. If they are interrupted, that record is still there, so the removal can be repeated.
 func (c *Commands) UnpairLocalPools(ctx context.Context, pool string, selected func(*state.State, events.PeerAdded) bool) error {
 	for found := true; found; { // each pass removes one peer
 		err := c.stateLog.ChangePool(ctx, "remove a peer of", pool, func(st *state.State, p *state.Pool) (events.Fact, error) {

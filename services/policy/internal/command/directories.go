@@ -13,6 +13,8 @@ import (
 	"tidemark/services/policy/internal/statelog"
 )
 
+// directoryCreate creates an empty directory that is primary here. If the name belongs to the replica of a directory
+// that its primary has removed, that replica is renamed first.
 func (c *Commands) directoryCreate(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
 	if err := c.renameEnded(ctx, r); err != nil {
 		return api.Directory{}, err
@@ -21,9 +23,9 @@ func (c *Commands) directoryCreate(ctx context.Context, r events.DirectoryName) 
 	return c.createPrimary(ctx, r, noSource)
 }
 
-// createPrimary adds a directory that is primary here, and waits briefly for a node to acquire it. An empty directory
-// also waits for its copies, so that it survives its node from the first write on. from returns the source of a clone,
-// or nil for an empty directory.
+// createPrimary adds a directory that is primary here, and waits briefly for a node to acquire it. For an empty
+// directory it also waits briefly for the standbys, so that even the first write survives the loss of the owner's node.
+// The callback from returns the source of a clone, or nil for an empty directory.
 func (c *Commands) createPrimary(ctx context.Context, r events.DirectoryName,
 	from func(*state.State) (*events.Source, error),
 ) (api.Directory, error) {
@@ -62,7 +64,8 @@ func (c *Commands) createPrimary(ctx context.Context, r events.DirectoryName,
 	return d, nil
 }
 
-// mirrorAdd adds a replica of a peer's directory.
+// mirrorAdd adds a replica of a peer's directory. If a replica of that name was removed here but its copy was kept,
+// mirrorAdd brings that replica back instead.
 func (c *Commands) mirrorAdd(ctx context.Context, r api.Track) (api.Directory, error) {
 	name, err := state.CheckName(r.DirectoryName)
 	if err != nil {
@@ -160,7 +163,8 @@ func (c *Commands) explainExists(ctx context.Context, name events.DirectoryName,
 	return err
 }
 
-// directoryRemove removes a directory that is primary here and has no images, or a disposable clone.
+// directoryRemove removes a directory that is primary here. The directory must have no images, unless it is a clone
+// that may be thrown away: a drill's clone, a clone that was never built, or any clone if r.Force is set.
 func (c *Commands) directoryRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
 	name, err := state.CheckName(r.DirectoryName)
 	if err != nil {
@@ -246,7 +250,9 @@ func (c *Commands) checkEmpty(ctx context.Context, d state.Directory) error {
 	return nil
 }
 
-// checkDelivered refuses to remove a directory while a soft master may have undelivered writes, which would be lost.
+// checkDelivered returns an error if a soft master of the directory may have writes that it has not delivered to the
+// owner, because removing the directory would lose them. find looks the directory up. The check is skipped if the
+// request abandons such writes.
 func (c *Commands) checkDelivered(ctx context.Context, r api.Removal, name events.DirectoryName, find lookupFunc) error {
 	if r.AbandonUndelivered {
 		return nil
@@ -275,7 +281,8 @@ func (c *Commands) checkDelivered(ctx context.Context, r api.Removal, name event
 	return err
 }
 
-// findRemovable finds a directory whose removal nothing prevents.
+// findRemovable looks a directory up with find, and returns an error if it must not be removed now: a clone has yet to
+// be built from it, or it retains its past in a vault.
 func findRemovable(st *state.State, name events.DirectoryName, find lookupFunc) (*state.Directory, error) {
 	d, err := find(st, name)
 	if err == nil {
@@ -330,9 +337,12 @@ func (c *Commands) directoryClone(ctx context.Context, r api.Clone) (api.Directo
 	})
 }
 
-// isDisposableClone reports whether a directory is a clone that may be removed with its images: a drill, any clone with
-// force, or a clone that was never built. It queries the host even if no acquire is acknowledged, because the host
-// accepts writes before its acknowledgement is in the log.
+// isDisposableClone reports whether a directory is a clone that may be removed together with its images: a drill's
+// clone, a clone that was never built, or any clone if force is set. It returns an error if such a clone has open NBD
+// sessions.
+//
+// everAcquired says whether any node has acknowledged opening the directory. The host is asked for its sessions even if
+// everAcquired is false, because a host accepts writes before its acknowledgement is recorded.
 func (c *Commands) isDisposableClone(ctx context.Context, d state.Directory, everAcquired, force bool) (bool, error) {
 	allowed := force || d.IsDrill()
 	switch {

@@ -31,6 +31,8 @@ func (c *Commands) drillRemove(ctx context.Context, r api.DrillRemoveRequest) (a
 	return c.changeDrills(ctx, func(st *state.State) (events.Fact, error) { return st.RemoveDrillClone(r, statelog.Now()) })
 }
 
+// drillClone creates a clone of a directory for the drill of a recovery plan, and describes the clone. It does not wait
+// until the clone is built.
 func (c *Commands) drillClone(ctx context.Context, r api.DrillCloneRequest) (api.Directory, error) {
 	random, err := site.NewID()
 	if err != nil {

@@ -21,7 +21,8 @@ func findEnded(st *state.State, name events.DirectoryName) (*state.Directory, er
 	return d, err
 }
 
-// findEndedToFree is [findEndedIfSupported]. If a node is too old, its error also says how to remove the replica anyway.
+// findEndedToFree finds the replica that `mirror remove --ended` is to remove: one whose primary has removed the
+// directory. If a node's release is too old for that, the error also says how to remove the replica anyway.
 func findEndedToFree(st *state.State, name events.DirectoryName) (*state.Directory, error) {
 	d, err := findEndedIfSupported(st, name)
 	if fault.CodeOf(err) == fault.VersionMismatch {
@@ -30,13 +31,15 @@ func findEndedToFree(st *state.State, name events.DirectoryName) (*state.Directo
 	return d, err
 }
 
-// findEndedIfSupported is [findEnded] for a request that every node must understand.
+// findEndedIfSupported finds a replica whose primary has removed the directory. It fails if any node runs a release
+// that knows no such replicas.
 func findEndedIfSupported(st *state.State, name events.DirectoryName) (*state.Directory, error) {
 	d, err := findEnded(st, name)
 	return d, cmp.Or(err, st.CheckEndSupport())
 }
 
-// mirrorKeep records that the copy of an ended replica stays, which ends its warning.
+// mirrorKeep records that the operator wants to keep a replica whose primary has removed the directory. The status then
+// no longer warns about that replica.
 func (c *Commands) mirrorKeep(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
 	name, err := state.CheckName(r)
 	if err != nil {
@@ -59,8 +62,13 @@ func (c *Commands) mirrorKeep(ctx context.Context, r events.DirectoryName) (api.
 	return c.describeIfKnown(id, name)
 }
 
-// noticeEnd records the end of a replica that is about to be removed, if no check has found it yet. Otherwise a script
-// that removes a directory at both sites would exclude its name now and then.
+// noticeEnd is called before a replica is removed. If the replica lies in a tree that the site mirrors as a whole,
+// noticeEnd asks the primary's site whether it has already removed the directory, and records that removal (the
+// replica's end).
+//
+// Removing a replica that has not ended excludes its name from the tree. The periodic check may not have found the end
+// yet. So without noticeEnd, a script that removes a directory at both sites would sometimes exclude the name,
+// depending on timing.
 func (c *Commands) noticeEnd(ctx context.Context, name events.DirectoryName) error {
 	id, err := statelog.Query(ctx, c.stateLog, func(st *state.State) (id events.DirectoryID, _ error) {
 		_, tree := st.Trees.Containing(name)
@@ -96,7 +104,8 @@ func (c *Commands) endedID(name events.DirectoryName) events.DirectoryID {
 	})
 }
 
-// wasFreed is [state.State.WasFreed], and waits briefly until the name is free.
+// wasFreed reports whether the last directory with a name was a replica whose primary had removed the directory, and
+// has been or is being removed here too. If so, it first waits briefly until the name is free.
 func (c *Commands) wasFreed(ctx context.Context, name events.DirectoryName) (freed bool) {
 	c.stateLog.Settle(ctx, func(st *state.State) bool {
 		freed = st.WasFreed(name)
@@ -105,12 +114,13 @@ func (c *Commands) wasFreed(ctx context.Context, name events.DirectoryName) (fre
 	return freed
 }
 
-// wasRenamed reports whether an ended replica has left a name.
+// wasRenamed reports whether a replica with this name has been renamed after its primary removed the directory.
 func (c *Commands) wasRenamed(name events.DirectoryName) bool {
 	return statelog.Get(c.stateLog, func(st *state.State) bool { return len(st.Renamed[name]) > 0 })
 }
 
-// renameEnded frees a name if an ended replica has it.
+// renameEnded makes a name available if it belongs to an ended replica (one whose primary has removed the directory),
+// by renaming that replica. Otherwise it does nothing.
 func (c *Commands) renameEnded(ctx context.Context, name events.DirectoryName) error {
 	if c.endedID(name) == "" {
 		return nil
@@ -125,7 +135,8 @@ func (c *Commands) renameEnded(ctx context.Context, name events.DirectoryName) e
 	return err
 }
 
-// renameForSuccessor is renameEnded if a peer has a new directory of that name.
+// renameForSuccessor renames an ended replica (one whose primary has removed the directory) if a peer has a new,
+// unrelated directory of the same name. The new directory can then get a replica under that name.
 func (c *Commands) renameForSuccessor(ctx context.Context, name events.DirectoryName) error {
 	id := c.endedID(name)
 	if id == "" {

@@ -9,6 +9,7 @@ import (
 	"tidemark/services/policy/internal/statelog"
 )
 
+// mirrorDefaultsSet records the mirror settings that new directories at and below a path start with.
 func (c *Commands) mirrorDefaultsSet(ctx context.Context, r api.MirrorSettings) (_ api.Nothing, err error) {
 	r.DirectoryName, err = state.CheckName(r.DirectoryName)
 	if err != nil {

@@ -16,6 +16,8 @@ func (c *Commands) describePool(name string) api.Pool {
 	return statelog.Get(c.stateLog, func(st *state.State) api.Pool { return st.DescribePool(name) })
 }
 
+// poolCreate creates a pool. If several NATS servers store the site's streams, the pool's directories get
+// [api.SafeMasters] masters by default.
 func (c *Commands) poolCreate(ctx context.Context, r api.Pool) (api.Pool, error) {
 	if err := events.CheckName(r.Pool); err != nil {
 		return api.Pool{}, fault.New(fault.Usage, "pool: %w", err)
@@ -48,8 +50,10 @@ func (c *Commands) EnsurePool(ctx context.Context, pool string) error {
 	return err
 }
 
-// poolRemove removes a pool that has no directories. Its kept replicas, local peerings and schedules go first, each only
-// if the pool has nothing else, so that a refused removal changes nothing and an interrupted one can be repeated.
+// poolRemove removes a pool that has no directories. It first deletes the copies that were kept of removed replicas,
+// then the peerings with other pools of this site, and then the pool's schedules. Each of these steps acts only if the
+// pool has no other directories, so a removal that is refused changes nothing. The pool itself goes last, so an
+// interrupted removal can be repeated.
 func (c *Commands) poolRemove(ctx context.Context, r api.Pool) (api.Nothing, error) {
 	if err := c.deleteKept(ctx, r.Pool); err != nil {
 		return api.Nothing{}, err

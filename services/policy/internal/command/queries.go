@@ -90,8 +90,9 @@ func (c *Commands) directorySummary(ctx context.Context, _ api.Nothing) (api.Sum
 	})
 }
 
-// sharedResolve describes a directory to a peer. It omits the clone source, which may be in another pool, and the
-// cluster, which concerns only this site.
+// sharedResolve describes a directory to a peer. It omits a clone's source, which may be in a pool that the peer does
+// not share, and the standbys, which concern only this site. Two kinds of directory are reported as not found: a
+// replica whose primary has removed the directory, and a clone for the drill of a recovery plan.
 func (c *Commands) sharedResolve(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
 	name, err := state.CheckName(r)
 	if err != nil {
@@ -114,9 +115,12 @@ func (c *Commands) sharedResolve(ctx context.Context, r events.DirectoryName) (a
 	return d, err
 }
 
-// SharedList lists a pool's directories for a peer, with their history IDs, so that the peer needs no request for each.
-// Drills (clones of replicas) are omitted here, so that even an older peer that follows a whole tree does not copy
-// them. So are ended replicas.
+// SharedList lists a pool's directories for a peer. Each comes with its history ID, which all copies of the directory
+// share, so that the peer need not request the IDs one by one. If r.Removed has history IDs, SharedList instead lists
+// those among them that their primaries have removed.
+//
+// The normal list omits drills (clones of replicas), so that even a peer of an older release that mirrors a whole tree
+// does not copy them. It also omits replicas whose primary has removed the directory.
 func (c *Commands) SharedList(ctx context.Context, r api.SharedFilter) ([]api.SharedDirectory, error) {
 	if len(r.Removed) > api.RemovedMax {
 		return nil, fault.New(fault.Usage, "ask for at most %d removed directories at a time", api.RemovedMax)

@@ -10,8 +10,8 @@ import (
 	"tidemark/services/policy/internal/statelog"
 )
 
-// mirrorRemove removes a replica. It succeeds for one that was freed by itself, because a script may remove a directory
-// at each of its sites.
+// mirrorRemove removes a replica. It also succeeds if the replica was already removed automatically, after its primary
+// removed the directory. A script may remove a directory at each of its sites, and must not fail because of that.
 func (c *Commands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
 	name, err := state.CheckName(r.DirectoryName)
 	if err != nil {
@@ -26,8 +26,9 @@ func (c *Commands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing
 	return api.Nothing{}, nil
 }
 
-// removeReplica removes a replica and deletes its copy. If that may be the last copy, it is kept instead, unless the
-// removal is forced or the replica has ended.
+// removeReplica removes a replica and deletes its copy. If that may be the directory's last copy, the replica is only
+// hidden and paused, and its copy is kept. That protection does not apply if r.Force is set, or if the replica has
+// ended, which means that its primary has removed the directory.
 func (c *Commands) removeReplica(ctx context.Context, r api.Removal, name events.DirectoryName) (err error) {
 	find := findReplica
 	ended := r.Ended || c.endedID(name) != ""
@@ -69,7 +70,8 @@ func findReplicaOrKept(st *state.State, name events.DirectoryName) (*state.Direc
 	return findReplica(st, name)
 }
 
-// mayBeLastCopy reports whether a node has a whole copy of a replica, and its primary cannot be reached.
+// mayBeLastCopy reports whether a replica may be the directory's last copy: some node of this site has a complete copy,
+// and the primary cannot be reached.
 func (c *Commands) mayBeLastCopy(ctx context.Context, name events.DirectoryName) (bool, error) {
 	var id events.DirectoryID
 	whole, err := statelog.Query(ctx, c.stateLog, func(st *state.State) (whole bool, _ error) {
@@ -78,7 +80,7 @@ func (c *Commands) mayBeLastCopy(ctx context.Context, name events.DirectoryName)
 			return false, err
 		}
 		id = d.ID
-		whole = d.Owned
+		whole = d.Owned // the directory was once a primary here
 		for _, m := range st.NodeMeasures[id] {
 			whole = whole || m.Complete
 		}
@@ -91,12 +93,14 @@ func (c *Commands) mayBeLastCopy(ctx context.Context, name events.DirectoryName)
 	if !whole && (statusErr != nil || status.Unpromotable) {
 		return false, nil //nolint:nilerr // no node has reported a whole copy
 	}
-	// The host also knows of a silent primary that is no peer of this site, but it notices a silence only after a while.
-	// So the peers are asked too.
+	// The host reports an outage of the primary even if the primary is not a direct peer of this site. But the host
+	// notices an outage only after a while, so the peers are asked too.
 	return status.Outage != nil || state.PrimaryMayBeLost(c.remote.PeerCopies(ctx, id, name, 0)), nil
 }
 
-// restoreKept brings a removed replica back, if its copy is kept, and returns its id. It needs no peer.
+// restoreKept brings back a replica that was removed but whose copy was kept, and returns its ID. It returns "" if the
+// name has no such replica. If from names a site, restoreKept fails if that site has an unrelated directory of this
+// name. No peer needs to be reachable.
 func (c *Commands) restoreKept(ctx context.Context, name events.DirectoryName, from string) (id events.DirectoryID, err error) {
 	if !statelog.Get(c.stateLog, func(st *state.State) bool { return st.Kept(name) != nil }) {
 		return "", nil
@@ -120,7 +124,8 @@ func (c *Commands) restoreKept(ctx context.Context, name events.DirectoryName, f
 	return id, err
 }
 
-// deleteKept deletes the removed replicas of a pool that has nothing else, so that the pool can be removed.
+// deleteKept deletes the copies that were kept of a pool's removed replicas, so that the pool can be removed. It does
+// nothing if the pool has any other directory.
 func (c *Commands) deleteKept(ctx context.Context, pool string) error {
 	kept, err := statelog.Query(ctx, c.stateLog, func(st *state.State) ([]api.Directory, error) {
 		if kept := st.KeptList(pool, statelog.Now()); len(kept) == st.DirectoriesIn(pool) {

@@ -16,8 +16,9 @@ import (
 	"tidemark/services/policy/internal/statelog"
 )
 
-// mirrorPromote makes a directory primary here. Unless forced, it first gets the consent of the pool's other sites,
-// because this site may not have received the latest role change.
+// mirrorPromote makes a directory primary here. Unless the promotion is forced, it first announces its intention, and
+// asks the pool's other sites for consent. Another site may have become the primary without this site having heard of
+// it yet.
 func (c *Commands) mirrorPromote(ctx context.Context, r api.Promote) (api.Directory, error) {
 	name, err := state.CheckName(r.DirectoryName)
 	if err != nil {
@@ -47,7 +48,8 @@ func (c *Commands) mirrorPromote(ctx context.Context, r api.Promote) (api.Direct
 	})
 }
 
-// promoteForced promotes without consent. It turns an orderly promotion in progress into a forced one.
+// promoteForced makes a directory primary here without the consent of other sites. It turns an orderly promotion that
+// is in progress into a forced one. For replace, see [events.PromotionRequested].
 func (c *Commands) promoteForced(ctx context.Context, name events.DirectoryName, replace bool) (api.Directory, error) {
 	return c.changeRole(ctx, name, events.Master, func(st *state.State, d *state.Directory) (events.Fact, error) {
 		if d.Intent.Role == events.Master {
@@ -107,8 +109,9 @@ func (c *Commands) changeRole(ctx context.Context, r events.DirectoryName, role 
 	return c.awaitRole(ctx, id, name, role, seq)
 }
 
-// awaitRole waits until the role change at sequence seq is complete, refused or superseded. The change continues after
-// a timeout.
+// awaitRole waits until a directory has taken a role, and describes the directory. seq is the sequence of the fact that
+// requested the role. It returns an error if the change is refused, or is superseded by a later request. After a
+// timeout it returns an error too, but the change continues.
 func (c *Commands) awaitRole(ctx context.Context, id events.DirectoryID, name events.DirectoryName,
 	role events.Role, seq uint64,
 ) (api.Directory, error) {
@@ -155,8 +158,9 @@ func roleName(r events.Role) string {
 	return "a replica"
 }
 
-// propose records that the site intends to own a directory, and returns the sequence of that fact. If two sites propose
-// concurrently, at least one sees the other's proposal when it requests consent.
+// propose records that this site intends to promote a directory, and returns the directory's ID and the sequence of
+// that fact. A site proposes before it asks the other sites for consent, and shows its proposal to any site that asks.
+// So if two sites promote at the same time, at least one of them sees the other's proposal and gives up.
 func (c *Commands) propose(ctx context.Context, name events.DirectoryName) (id events.DirectoryID, seq uint64, err error) {
 	seq, err = c.stateLog.Change(ctx, "promote "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		d, err := st.FindActive(name)
@@ -177,7 +181,8 @@ func (c *Commands) propose(ctx context.Context, name events.DirectoryName) (id e
 	return id, seq, err
 }
 
-// withdraw ends a proposal, so that another site need not wait for it to expire.
+// withdraw cancels the proposal to promote a directory that was recorded at the sequence seq, if it is still in force.
+// A proposal blocks promotions at other sites, which would otherwise have to wait until it expires.
 func (c *Commands) withdraw(ctx context.Context, id events.DirectoryID, seq uint64) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.timeouts.Request)
 	defer cancel()
@@ -221,8 +226,10 @@ func (c *Commands) checkConsent(ctx context.Context, id events.DirectoryID, name
 	return c.awaitArrival(ctx, id, name, newest)
 }
 
-// awaitArrival returns nil once this site's journal of a directory has caught up with another site's. Only then is the
-// demotion in this journal known to be the last one.
+// awaitArrival waits briefly until this site has every entry of a directory that another site has, as described by
+// there. It returns an error if entries are still missing, or if the two histories have diverged. An orderly promotion
+// needs this check: the local journal may end with the old primary's demotion, but the missing entries could contain a
+// later promotion and further writes.
 func (c *Commands) awaitArrival(ctx context.Context, id events.DirectoryID, name events.DirectoryName, there api.PeerCopy) error {
 	deadline := time.Now().Add(c.timeouts.Arrival)
 	tick := time.NewTicker(remote.PollInterval)

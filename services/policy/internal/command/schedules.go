@@ -14,7 +14,8 @@ import (
 	"tidemark/services/policy/internal/statelog"
 )
 
-// treeScheduleCreate records a tree's schedule. The owners of the tree's directories read the fact, and do the rest.
+// treeScheduleCreate records a schedule for all directories at and below a path, or with r.OfDirectory a backup
+// schedule for one replica. Policy only stores the fact. The owners of the directories read it, and run the schedule.
 func (c *Commands) treeScheduleCreate(ctx context.Context, r api.TreeScheduleCreateRequest) (api.Schedule, error) {
 	root, err := state.CheckName(r.DirectoryName)
 	if err != nil {
@@ -88,8 +89,9 @@ func (c *Commands) treeScheduleRemove(ctx context.Context, r api.TreeScheduleReq
 	return api.Nothing{}, err
 }
 
-// removeTreeSchedules removes the schedules of a pool that has no directory, so that a later pool of its name starts
-// without them. It precedes the pool's removal, which can thus be repeated if it is interrupted.
+// removeTreeSchedules removes all schedules of a pool, so that a later pool of the same name starts without them. It
+// does nothing while the pool has a directory. It is called before the pool itself is removed, so that an interrupted
+// removal can be repeated.
 func (c *Commands) removeTreeSchedules(ctx context.Context, pool string) error {
 	what := "remove the schedules of pool " + pool
 	for found := true; found; { // each pass removes one schedule

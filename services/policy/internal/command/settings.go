@@ -55,8 +55,9 @@ func (c *Commands) journalSet(ctx context.Context, r api.JournalSetRequest) (api
 	return reply, err
 }
 
-// mirrorResync records that this site's copy must discard whatever the primary does not have. If the host is down, it
-// receives the request when it returns.
+// mirrorResync requests a resync of a replica, which discards whatever the primary does not have. If r.From names a
+// site, the replica follows that site's directory of this name from then on. If the replica's host is down, it receives
+// the request when it returns.
 func (c *Commands) mirrorResync(ctx context.Context, r api.Resync) (api.Directory, error) {
 	name, err := state.CheckName(r.DirectoryName)
 	if err != nil {
@@ -74,8 +75,9 @@ func (c *Commands) mirrorResync(ctx context.Context, r api.Resync) (api.Director
 		return d, nil
 	}
 
-	// A copy that was just demoted can end at any moment, and may then be freed or renamed. In that case the other
-	// site's directory gets a replica of its own.
+	// The request may have failed because the replica has ended, that is, its primary has removed the directory. A copy
+	// that was just demoted can end at any moment, and may then be deleted or renamed automatically. In that case, add a
+	// new replica of the named site's directory instead.
 	hasEnded := c.endedID(name) != "" || c.wasFreed(ctx, name) || c.wasRenamed(name)
 	if !hasEnded {
 		return d, err
@@ -87,7 +89,9 @@ func (c *Commands) mirrorResync(ctx context.Context, r api.Resync) (api.Director
 	return d, err
 }
 
-// requestResync records a resync. history is the one to follow from now on, or empty.
+// requestResync records the request to resync a replica, and waits briefly until its host has received the request.
+// history is the history ID of the directory that the replica is to follow from now on. If history is empty, the
+// replica keeps following the same directory.
 func (c *Commands) requestResync(ctx context.Context, name events.DirectoryName, r api.Resync, history string) (api.Directory, error) {
 	var id events.DirectoryID
 	var number uint64
@@ -109,7 +113,8 @@ func (c *Commands) requestResync(ctx context.Context, name events.DirectoryName,
 	return c.describeIfKnown(id, name)
 }
 
-// findResyncable finds a directory that can be resynced. from is as in [api.Resync].
+// findResyncable finds a directory, and returns an error unless it is a replica that can be resynced now. from is the
+// site that the operator has named as the source, or "". It only affects the advice in an error.
 func findResyncable(st *state.State, name events.DirectoryName, from string) (*state.Directory, error) {
 	d, err := st.FindActive(name)
 	if err != nil {
@@ -230,8 +235,9 @@ func (c *Commands) mirrorPlacement(ctx context.Context, r api.PlacementSettings)
 	return api.Placement{Throttle: max(p.Throttle, 0).Seconds(), By: p.By, FirstSyncs: syncs}, nil
 }
 
-// limitFirstSyncs sets the limit on concurrent first syncs if wanted is not nil, and returns the limit. Only replayers
-// use it, so it is read from the log on demand instead of being folded.
+// limitFirstSyncs sets the site's limit on concurrent first syncs if wanted is not nil, and returns the limit in force.
+// Only the replayer services use the limit, so policy's state does not have it, and it is read from the stream POOLS
+// each time.
 func (c *Commands) limitFirstSyncs(ctx context.Context, wanted *int) (int, error) {
 	limit := events.FirstSyncsDefault
 	err := c.bus.ReadFacts(ctx, events.StreamPools, func(seq uint64, fact events.Fact) {
@@ -300,8 +306,9 @@ func (c *Commands) mirrorDiscard(ctx context.Context, r api.Discard) (api.Direct
 	return c.awaitDiscarded(ctx, id, name, r.Node, operation)
 }
 
-// awaitDiscarded waits until the discard is acknowledged, and returns any refusal. If the node's service is gone, the
-// notifier refuses on its behalf.
+// awaitDiscarded waits until a node has answered the request to delete its old copy of a directory. operation is the ID
+// of that request. It returns the directory's description, or an error if the node refused. If the node's service is
+// gone, the notifier refuses on its behalf.
 func (c *Commands) awaitDiscarded(ctx context.Context, id events.DirectoryID, name events.DirectoryName,
 	node, operation string,
 ) (api.Directory, error) {

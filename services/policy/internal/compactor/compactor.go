@@ -73,7 +73,8 @@ func New(cfg Config) *Compactor {
 	return c
 }
 
-// Run checks the streams at intervals until ctx ends. The state must be known.
+// Run checks at intervals whether the control streams need compacting, until ctx ends. It must be called only once the
+// site's state has been read from the streams.
 func (c *Compactor) Run(ctx context.Context) {
 	for failures := 0; ; {
 		err := c.Check(ctx)
@@ -95,7 +96,9 @@ func (c *Compactor) Run(ctx context.Context) {
 // errBusy means that another policy service is compacting a stream.
 var errBusy = errors.New("another policy service compacts the stream")
 
-// Check makes room in the streams, and compacts those that are due. Only one call may run at a time.
+// Check raises the size limit of each control stream that is nearly full, and replaces the old messages of each stream
+// that is due by a snapshot. It is no error if another node's policy service is doing that. Only one call may run at a
+// time.
 func (c *Compactor) Check(ctx context.Context) error {
 	var err error
 	for _, s := range c.streams {
@@ -112,7 +115,8 @@ func (c *Compactor) Check(ctx context.Context) error {
 	return err
 }
 
-// makeRoom calls [bus.Bus.MakeRoom], and records the stream's state if that has read it.
+// makeRoom adjusts the size limit of a stream so that it has room, also for the given number of further bytes; see
+// [bus.Bus.MakeRoom]. It stores the stream's current size and limit in s.state, if they could be read.
 func (c *Compactor) makeRoom(ctx context.Context, s *stream, more uint64) error {
 	state, err := c.cfg.Bus.MakeRoom(ctx, s.name, more)
 	if state != (bus.State{}) {
@@ -121,9 +125,14 @@ func (c *Compactor) makeRoom(ctx context.Context, s *stream, more uint64) error 
 	return err
 }
 
-// compactDue completes the purges that any service has left undone, and runs the rounds that are due.
+// compactDue writes a snapshot of each control stream that has grown enough, and purges the messages that the snapshot
+// replaces. It first completes any purge that a policy service, at any node, has left undone.
+//
+// Earlier releases cannot read a compacted stream. So the first compaction waits until none of them runs. It also
+// includes DIRECTORIES and POOLS even if they are not due, because their compaction keeps such releases from starting
+// again.
 func (c *Compactor) compactDue(ctx context.Context) error {
-	if c.cfg.Earlier == nil {
+	if c.cfg.Earlier == nil { // processes of earlier releases cannot be detected, so nothing is compacted
 		return nil
 	}
 	for _, s := range c.streams {
@@ -151,8 +160,12 @@ func (c *Compactor) compactDue(ctx context.Context) error {
 	return nil
 }
 
-// isDue reports whether the messages since the last snapshot outweigh it. So a start reads at most about twice what
-// exists, and each fact pays for writing about one fact of a snapshot.
+// isDue reports whether the stream needs a new snapshot. It does once the messages since the last snapshot number at
+// least after, and at least as many as that snapshot has facts. It also does if the stream takes far more bytes than
+// the snapshot.
+//
+// With this rule, a starting service reads at most about twice as much as the snapshot holds. And over time, snapshots
+// write only about one fact for each new fact.
 func (s *stream) isDue(after uint64) bool {
 	covered := max(s.snapshotAt, s.state.First-1)
 	since := s.state.Last - min(s.state.Last, covered)
@@ -161,13 +174,15 @@ func (s *stream) isDue(after uint64) bool {
 	return manyMessages || manyBytes
 }
 
-// lacksBarrier reports whether the stream is one that must stop earlier releases before another is purged, and does not
-// yet.
+// lacksBarrier reports whether the stream is DIRECTORIES or POOLS, and has no snapshot yet. Compacting these two
+// streams raises the barrier that stops earlier releases (see [events.Barrier]), so they must be compacted before any
+// other stream is purged.
 func (s *stream) lacksBarrier() bool {
 	return s.snapshot.Begun == 0 && (s.name == events.StreamDirectories || s.name == events.StreamPools)
 }
 
-// report records the streams that need attention after a check that ended with err.
+// report records the streams that [Compactor.Full] returns, after a check that ended with err. If the check failed,
+// those are the streams that are more than half full. Otherwise there are none.
 func (c *Compactor) report(err error) {
 	var full []api.FullStream
 	for _, s := range c.streams {

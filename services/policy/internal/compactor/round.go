@@ -25,7 +25,8 @@ const (
 	awaitDelayMax = time.Second
 )
 
-// CheckReleases returns an error while a process of an earlier release is known to run. flaw says why that matters.
+// CheckReleases returns an error while a process of an earlier release is known to run at the site. flaw is a clause
+// for the error message that says why that matters, such as "which would ignore this schedule".
 func (c *Compactor) CheckReleases(ctx context.Context, flaw string) error {
 	if c.cfg.Earlier == nil {
 		return nil
@@ -47,7 +48,9 @@ func (c *Compactor) CheckReleases(ctx context.Context, flaw string) error {
 	return nil
 }
 
-// round writes a snapshot of a stream, and purges what it covers.
+// round compacts one control stream. It publishes the beginning of a snapshot, reduces all earlier messages to the
+// facts that are still needed, and publishes those facts in parts. A last message completes the snapshot. It then
+// purges the messages that the snapshot replaces.
 func (c *Compactor) round(ctx context.Context, s *stream) error {
 	begun, barrier, err := c.begin(ctx, s)
 	if err != nil {
@@ -91,8 +94,8 @@ func (c *Compactor) round(ctx context.Context, s *stream) error {
 	return c.purge(ctx, s)
 }
 
-// newest decodes the last message of a fact's subject into that fact, and returns its sequence, or zero if there is none.
-// A message of another kind leaves the fact as it is.
+// newest reads the last message on the subject of fact, and decodes it into fact. It returns the message's sequence, or
+// zero if the subject has no message. If the message is of another kind, fact is left unchanged.
 func newest[F any, P interface {
 	*F
 	events.Fact
@@ -108,8 +111,9 @@ func newest[F any, P interface {
 	return m.Sequence, err
 }
 
-// begin publishes the barrier and the beginning of a snapshot, and returns their sequences. It returns errBusy or
-// [bus.ErrOvertaken] if another service is at it.
+// begin starts a snapshot of a stream. It publishes the barrier (the facts that will stop earlier releases from reading
+// the compacted stream), and then the message that begins the snapshot. It returns the sequences of both. It returns
+// errBusy or [bus.ErrOvertaken] if another node's policy service is already writing a snapshot.
 func (c *Compactor) begin(ctx context.Context, s *stream) (begun, barrier uint64, err error) {
 	b := c.cfg.Bus
 	last := events.StreamSnapshotBegun{Stream: s.name}
@@ -134,7 +138,8 @@ func (c *Compactor) begin(ctx context.Context, s *stream) (begun, barrier uint64
 	return begun, barrier, err
 }
 
-// raiseBarrier publishes the facts of [events.Barrier], and returns the sequence of the first.
+// raiseBarrier publishes the facts of [events.Barrier] in a stream, and returns the sequence of the first. Once the
+// stream is purged, these facts stop earlier releases, which cannot read its snapshot.
 func (c *Compactor) raiseBarrier(ctx context.Context, stream string) (first uint64, err error) {
 	if stream == events.StreamPools { // its barrier repeats the site's identity, which must not change meanwhile
 		return c.cfg.StateLog.Commit(ctx, stream, func(st *state.State) (events.Fact, error) {
@@ -155,7 +160,10 @@ func (c *Compactor) raiseBarrier(ctx context.Context, stream string) (first uint
 	return first, nil
 }
 
-// awaitEvents returns once a notifier has published the events of a stream's facts up to a snapshot's beginning.
+// awaitEvents waits until the notifier service has processed a stream up to the sequence begun, at which a snapshot
+// begins. The notifier derives lifecycle events from individual facts, so those facts must not be purged before it has
+// read them. It shows its progress by an event for the snapshot's beginning. awaitEvents fails if that event does not
+// appear in time.
 func (c *Compactor) awaitEvents(ctx context.Context, stream string, begun uint64) error {
 	if stream == events.StreamPools { // no event is derived from it
 		return nil
@@ -176,7 +184,8 @@ func (c *Compactor) awaitEvents(ctx context.Context, stream string, begun uint64
 	return fault.New(fault.NotReady, "no notifier service has published the events of stream %s", stream)
 }
 
-// reduce returns the facts of the snapshot that begins at a sequence and, for POOLS, the chain of what it covers.
+// reduce reads a stream's messages before the sequence begun, and returns the facts that a snapshot must keep of them.
+// For the stream POOLS it also returns chain, a running hash of all messages that the snapshot replaces.
 func (c *Compactor) reduce(ctx context.Context, stream string, begun uint64) (facts []events.KeptFact, chain []byte, err error) {
 	b := c.cfg.Bus
 	compaction := state.NewCompaction(stream)
@@ -216,10 +225,11 @@ func (c *Compactor) reduce(ctx context.Context, stream string, begun uint64) (fa
 	return facts, chain, err
 }
 
-// drop removes from a snapshot what no longer exists at the site.
+// drop removes the facts about things that no longer exist at the site, such as removed directories, from a snapshot of
+// a stream that is being built.
 func (c *Compactor) drop(ctx context.Context, stream string, compaction *state.Compaction) error {
-	// A directory that is still in the queue of first syncs must stay in the snapshot. If its host has not taken it out of
-	// the queue, only the fact that it is forgotten does.
+	// A removed directory that still has an entry in the site's queue of first syncs must stay in the snapshot. Its host
+	// did not withdraw that entry, so only the fact that records the completed removal takes it out of the queue.
 	queued := map[events.DirectoryID]bool{}
 	if stream == events.StreamDirectories {
 		err := c.cfg.Bus.Newest(ctx, events.StreamPositions, events.SyncSubject("*"), func(fact events.Fact) {
@@ -238,7 +248,9 @@ func (c *Compactor) drop(ctx context.Context, stream string, compaction *state.C
 	return nil
 }
 
-// purge drops what the newest snapshot of a stream covers, unless this service has done so.
+// purge deletes the messages of a stream that its newest snapshot replaces, and records that snapshot in s. It does
+// nothing if this process has already purged for that snapshot. It returns errBusy if a newer snapshot is completed
+// meanwhile.
 func (c *Compactor) purge(ctx context.Context, s *stream) error {
 	b := c.cfg.Bus
 	ended, err := newest(ctx, b, s.name, &events.StreamSnapshotEnded{Stream: s.name})
@@ -267,7 +279,9 @@ func (c *Compactor) purge(ctx context.Context, s *stream) error {
 	return nil
 }
 
-// purgeCovered first stops earlier releases, and then drops the messages that they would miss.
+// purgeCovered deletes the messages that a completed snapshot replaces. Earlier releases cannot read snapshots, and
+// would silently miss those messages. So a first purge, of a single subject, makes such releases fail when they read
+// the stream; see [events.Barrier]. The second purge then deletes the old messages.
 func purgeCovered(ctx context.Context, b *bus.Bus, end events.StreamSnapshotEnded) error {
 	subject := events.GapSubject(end.Stream)
 	below := end.Begun

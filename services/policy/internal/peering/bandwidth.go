@@ -10,7 +10,8 @@ import (
 	"tidemark/services/policy/internal/statelog"
 )
 
-// peerSet records a peer's cap in each pool that the peer shares, because they all use one link.
+// peerSet sets the bandwidth cap for a peer. It records the cap in every pool that is shared with that peer, because
+// all those pools use one network link.
 func (c *Pairing) peerSet(ctx context.Context, r api.PeerSettings) (api.Peer, error) {
 	var peer events.PeerAdded
 	err := c.stateLog.ChangePool(ctx, "cap a peer of", r.Pool, func(st *state.State, p *state.Pool) (events.Fact, error) {

@@ -15,12 +15,14 @@ import (
 
 // This file supports peers that run a release up to 0.3.0.
 
-// requestJoin sends a join request, and repeats it without the fields that an earlier release rejects:
+// requestJoin asks another site to admit this site as a peer. If that site runs an earlier release and rejects a field
+// as unknown, requestJoin repeats the request without the field:
 //
-//   - Every release up to 0.3.0 rejects the offer of a pairing key.
-//   - Release 0.2.0, which may answer while a cluster is upgraded, rejects the authority. Hellos bring that later.
-//   - Release 0.1.0 rejects another pool name. It does not need that name for a receive-only peer, to which it sends no
-//     requests.
+//   - Every release up to 0.3.0 rejects Offer, which proposes a separate login key for this pair of sites.
+//   - Release 0.2.0, which may answer while a cluster is being upgraded, rejects Authority. That site gets this site's
+//     certificate authority later, from the periodic hello messages.
+//   - Release 0.1.0 rejects RemotePool, the pool's different name at this site. It can do without that name only if
+//     this site just receives, because it then sends no requests here.
 func requestJoin(ctx context.Context, nc *nats.Conn, r api.JoinRequest) (api.JoinReply, error) {
 	reply, err := api.PeerJoin.Call(ctx, api.ToSite(nc), r)
 	rejects := func(field string) bool {

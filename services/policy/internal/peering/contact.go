@@ -48,7 +48,9 @@ type contact struct {
 	addressError string                 // why the newly announced address is not used
 }
 
-// recordAttempt records the result of an attempt to reach the peer, and returns the delay before the next one.
+// recordAttempt records the result of an attempt to reach the peer, and returns the delay before the next attempt. The
+// normal delay is Timeouts.Hello. It is shorter after a failure, and while something is unresolved although the peer
+// was reached. The peer's state changes as follows, and the changes are counted as failures and recoveries:
 //
 //	unknown ──reached──► reachable ──fails for Timeouts.ContactLost: a failure──► unreachable ──reached: a recovery──► reachable
 //	unknown ──fails for Timeouts.ContactLost: a failure──► unreachable
@@ -64,9 +66,9 @@ func (c *contact) recordAttempt(err error, at time.Time, to timeouts.Timeouts) t
 		switch {
 		case c.unanswered > 0: // its policy service is briefly down, or too old for hellos
 			return retryDelay(c.unanswered, to.Hello)
-		case c.keyDisputed > 0: // its NATS server changes the keys a moment later
+		case c.keyDisputed > 0: // it expects this site's other login key, which its NATS server will admit in a moment
 			return retryDelay(c.keyDisputed, to.Hello)
-		case c.reverse == api.ContactUnknown:
+		case c.reverse == api.ContactUnknown: // it does not know yet whether it reaches this site
 			return reverseCheckDelay
 		}
 		return to.Hello
@@ -96,7 +98,8 @@ func (c *contact) setState(st api.ContactState, at time.Time) {
 	}
 }
 
-// recordReverse records whether the peer reports that it reaches this site.
+// recordReverse records whether the peer reports that it reaches this site. If the peer does not, url is the address
+// that it tried, and why is its error.
 func (c *contact) recordReverse(st api.ContactState, url, why string) {
 	c.reverse = st
 	c.BackURL = ""
@@ -189,7 +192,9 @@ func (c *contacts) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// peerContacts reports how this site and its peers reach each other.
+// peerContacts reports for each peer whether this node reaches the peer, and whether the peer reaches this site. For a
+// peer without an address, which is never contacted, it reports when that peer last sent a hello (a periodic contact
+// message). It also lists the peers that have ended their peering.
 func (m *Monitor) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts, error) {
 	out := api.Contacts{Peers: []api.Contact{}}
 	relations, err := statelog.QueryOrStale(ctx, m.stateLog, func(st *state.State, _ bool) (relations []state.Relation, _ error) {

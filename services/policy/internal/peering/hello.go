@@ -27,8 +27,9 @@ type peerConn struct {
 // notPeerError is the error of a site that replies but does not recognise this one as a peer.
 type notPeerError struct{ error }
 
-// sendHello announces this site, with its address if the other site may follow it. It returns an error unless the
-// expected site replies. If answering is set, the other site sends no hello in return.
+// sendHello sends a hello, the signed message with which peers check that they reach each other. It has this site's
+// shared pools and key status, and also its address if the other site may follow this one. sendHello returns an error
+// unless the expected site replies. A site may react to a hello by sending its own. If answering is set, it does not.
 func (m *Monitor) sendHello(ctx context.Context, conn peerConn, answering bool) (reply api.HelloReply, err error) {
 	hello := api.Hello{Correspondents: api.Correspondents{From: m.node.Site.UUID, To: conn.relation.Site}, Answering: answering}
 	for _, pool := range conn.relation.Shared {
@@ -76,8 +77,9 @@ func movedTo(peer events.PeerAdded, a api.Address) events.PeerAdded {
 	return peer
 }
 
-// handleHello answers another site's hello with this site's address, the peerings that this site has ended, and whether
-// this site reaches the sender.
+// handleHello answers a hello, the signed message with which a peer checks that it reaches this site and announces its
+// address and keys. The reply has this site's address, the peerings with the sender that this site has ended, and
+// whether this site reaches the sender.
 func (m *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api.HelloReply, err error) {
 	var hello api.Hello
 	if err := json.Unmarshal(signed.Body, &hello); err != nil {
@@ -121,9 +123,10 @@ func (m *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api
 	return reply, nil
 }
 
-// authenticate returns the record of the current or former peer that a request claims to be from, or the zero value if
-// there is none. If the site's NATS requires authentication, the request must be signed with the peer's key. Otherwise
-// any client could write the log directly, so a signature adds nothing.
+// authenticate returns the record of the current or former peer whose UUID is from, the claimed sender of r. It returns
+// the zero value if the request's pool has no such peer. If the site's NATS requires authentication, r must be signed
+// for subject with that peer's key. Without NATS authentication, any client could write to the control streams
+// directly, so a signature would protect nothing.
 func (m *Monitor) authenticate(ctx context.Context, r api.Signed, subject, from string) (events.PeerAdded, error) {
 	return statelog.Query(ctx, m.stateLog, func(st *state.State) (known events.PeerAdded, err error) {
 		if p := st.PoolOrFormer(r.Pool); p != nil {
@@ -139,9 +142,13 @@ func (m *Monitor) authenticate(ctx context.Context, r api.Signed, subject, from 
 	})
 }
 
-// checkReverse reports whether this site reaches the sender of a hello at its announced address, which it adopts if the
-// sender has moved. Unless the sender is known to be reachable with the key in use, checkReverse first sends a hello in
-// return, at most one at a time.
+// checkReverse checks the reverse direction of a hello (a peer's periodic contact message): whether this site reaches
+// the sender. It returns that state, the address that was tried, and any error text. If the sender has moved, its
+// announced address is adopted.
+//
+// If the sender is not known to be reachable, or no longer admits the key that this site logs in with, checkReverse
+// first sends a hello in return. Only one such hello runs at a time, and none is sent if the received hello was itself
+// an answer.
 func (m *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.Hello) (st api.ContactState, url, why string) {
 	all := m.contacts
 	if hello.Answering {
@@ -175,9 +182,12 @@ func (m *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.
 	return c.State, r.Peer.URL, c.Error
 }
 
-// recordAddress adopts the address that a site announces, but only if the site has moved and replies there, so that a
-// wrong address cannot replace a working one. Each node of a site may have its own address, so a node's unchanged
-// address is ignored while the known one works. The error is the reason for a rejection.
+// recordAddress handles the address a that a node of a peer site has announced. It stores the address, and returns
+// moved, only if the peer has really moved and replies at that address. So a wrong address cannot replace a working
+// one. The error says why the address was rejected.
+//
+// Each node of a peer may announce its own address. So an address that the same node has announced before is ignored
+// while the stored address works.
 func (m *Monitor) recordAddress(ctx context.Context, r state.Relation, a api.Address) (moved bool, err error) {
 	r.Peer = m.relationTo(r.Site).Peer // another node's hello may have changed the record since the visit began
 	if a.URL == "" || r.Peer.URL == "" {
@@ -216,9 +226,13 @@ func (m *Monitor) recordAddress(ctx context.Context, r state.Relation, a api.Add
 	return moved && err == nil, err
 }
 
-// dropsLiveNode reports whether an announced list lacks a known address that the site's later reply still names. A node
-// announces such a list while its cluster starts, and the hello can arrive after those with the whole list. A reply with
-// another authority proves nothing: nodes name only the addresses that their authority covers.
+// dropsLiveNode reports whether adopting a peer's announced list of addresses would drop a node that the peer still
+// has. known is the stored list, and reply is what the peer returned when it was contacted after the announcement. The
+// result is true if an address is in known and in reply, but not in announced.
+//
+// A node announces such a partial list while its cluster starts, and that announcement can arrive after complete ones.
+// If the reply names another certificate authority, the result is false: each node lists only the addresses that its
+// authority covers, so the lists cannot be compared.
 func dropsLiveNode(known string, announced, reply api.Address) bool {
 	if announced.Authority != reply.Authority {
 		return false
@@ -228,9 +242,13 @@ func dropsLiveNode(known string, announced, reply api.Address) bool {
 	})
 }
 
-// HasMoved reports whether a site must be reached at a new address from now on. changed is set if the announcing node
-// previously announced another address. Both addresses are tried concurrently, because the old machine may be gone and
-// the attempt may only time out.
+// HasMoved reports whether a peer must be reached at its announced address a from now on. The peer must answer there.
+// In addition, the stored address must have stopped working, or changed must be set, which means that the announcing
+// node used to announce another address. If the same node answers at both addresses, one of the two runs from a copied
+// data folder, and HasMoved returns an error.
+//
+// Both addresses are tried concurrently, because the old machine may be gone, and the attempt to reach it may only time
+// out.
 func (m *Monitor) HasMoved(ctx context.Context, r state.Relation, a api.Address, changed bool) (bool, error) {
 	type answer struct {
 		api.Address
@@ -261,7 +279,8 @@ func (m *Monitor) HasMoved(ctx context.Context, r state.Relation, a api.Address,
 	return newErr == nil, newErr
 }
 
-// probeAddress sends a hello to an address, and returns the address that the site announces in its reply.
+// probeAddress checks that the peer answers at the address a, by sending a hello message there. It returns the address
+// that the peer announces in its reply.
 func (m *Monitor) probeAddress(ctx context.Context, r state.Relation, a api.Address) (announced api.Address, err error) {
 	if err := state.CheckURL(a.URL); err != nil {
 		return announced, err
@@ -275,7 +294,8 @@ func (m *Monitor) probeAddress(ctx context.Context, r state.Relation, a api.Addr
 	return announced, err
 }
 
-// updateAddress records a peer's new address in every pool in which it has one.
+// updateAddress stores a peer's new address in each shared pool. It skips the pools in which the peer has no address,
+// because this site never connects to the peer for those.
 func (m *Monitor) updateAddress(ctx context.Context, r state.Relation, a api.Address) error {
 	for _, pool := range r.Shared {
 		err := m.stateLog.ChangePool(ctx, "record the address of a peer of", pool, func(_ *state.State, p *state.Pool) (events.Fact, error) {

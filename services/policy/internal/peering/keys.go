@@ -23,7 +23,8 @@ import (
 // East admits the site key again if a hello names no pairing key, if west's reply to east's own hello says that west has
 // none, or if a node of east could not admit it. West's next visit finds out which key works.
 
-// pairingKey returns this site's pairing key for a peer, or "" if some node could not use it.
+// pairingKey returns the public key that this site uses only for logging in at one peer (its pairing key), given that
+// peer's UUID. It returns "" while a node of this site runs a release that could not use the key.
 func (m *Monitor) pairingKey(peer string) string {
 	if !statelog.Get(m.stateLog, (*state.State).SupportsPairingKeys) {
 		return ""
@@ -31,8 +32,12 @@ func (m *Monitor) pairingKey(peer string) string {
 	return m.dialer.PairingKey(peer)
 }
 
-// describeKeys fills in a hello's fields about pairing keys. The other services dial as the log says, so the hello
-// releases the site key only once the log has the switch.
+// describeKeys fills in the fields of a hello message that concern pairing keys, the login keys that are specific to
+// one pair of sites.
+//
+// Once the hello says that this site logs in with its pairing key, the peer refuses the general site key. This site's
+// other services choose their key by the stored records of the peer. So the hello says so only after all those records
+// have switched to the pairing key.
 func (m *Monitor) describeKeys(hello *api.Hello, conn peerConn) {
 	records := m.recordsOf(conn.relation.Peer)
 	hello.PairingKey = m.pairingKey(conn.relation.Site)
@@ -41,7 +46,10 @@ func (m *Monitor) describeKeys(hello *api.Hello, conn peerConn) {
 	hello.DialsWithPairingKey = conn.relation.Peer.DialsWithPairingKey && allRecordsSwitched
 }
 
-// admitOffered applies a hello that the peer has signed.
+// admitOffered stores the pairing key (the login key specific to this pair of sites) that a peer has named in a hello
+// message, so that this site admits the key. The caller must have verified the hello's signature. If the hello has no
+// valid key, or this site cannot use pairing keys, the stored key is cleared, and the peer's general site key is
+// admitted again.
 func (m *Monitor) admitOffered(ctx context.Context, peer events.PeerAdded, hello api.Hello) {
 	key := hello.PairingKey
 	if !keys.IsPublic(key) || m.pairingKey(peer.Peer) == "" {
@@ -50,8 +58,12 @@ func (m *Monitor) admitOffered(ctx context.Context, peer events.PeerAdded, hello
 	m.changeKeys(ctx, peer, func(k events.PairingKeys) events.PairingKeys { return admitting(k, key, hello.DialsWithPairingKey) })
 }
 
-// admitting returns k with another pairing key of the peer, which may be empty. The refusal of the site key lasts as long
-// as the pairing key stays, because the hellos of the peer's nodes can overtake each other.
+// admitting returns k with key as the peer's pairing key, its login key for this site only. An empty key means that the
+// peer has none. used says that the peer already logs in with key, so its general site key is refused from then on
+// (PairingKeyOnly).
+//
+// That refusal stays for as long as the pairing key is the same, even if used is false later. Messages from the peer's
+// nodes can overtake each other, and an outdated message must not admit the site key again.
 func admitting(k events.PairingKeys, key string, used bool) events.PairingKeys {
 	alreadyRefused := k.PairingKeyOnly && k.PairingKey == key
 	k.PairingKeyOnly = key != "" && (used || alreadyRefused)
@@ -59,10 +71,12 @@ func admitting(k events.PairingKeys, key string, used bool) events.PairingKeys {
 	return k
 }
 
-// applyKeys applies the reply to a hello. A reply is not signed, so it never supplies a key.
+// applyKeys handles what a peer's reply to a hello message says about pairing keys, the login keys that are specific to
+// one pair of sites. A reply is not signed, so no key is ever taken from it.
 //
-// Only a login shows which key the peer's NATS server admits, because that server may lag, or have a gate of another
-// release. So a reply that contradicts the login only brings the next visit forward.
+// The reply says whether the peer admits this site's pairing key. But only a login proves that, because the peer's NATS
+// server may lag, or may check keys with another release. So if the reply contradicts the key that has just worked,
+// applyKeys only counts that in keyDisputed, which makes the next hello come sooner.
 func (m *Monitor) applyKeys(ctx context.Context, conn peerConn, reply api.HelloReply) {
 	peer := conn.relation.Peer
 	m.contacts.update(peer, func(c *contact) {
@@ -75,12 +89,15 @@ func (m *Monitor) applyKeys(ctx context.Context, conn peerConn, reply api.HelloR
 	if !peer.Auth { // there is no login
 		m.recordLogin(ctx, peer, reply.AdmitsPairingKey)
 	}
-	if !reply.HasPairingKey { // a release up to 0.3.0 cannot log in here to say so
+	// Admit the peer's general site key again if it has no pairing key. A peer that went back to a release up to 0.3.0
+	// could otherwise not log in here to ask for that.
+	if !reply.HasPairingKey {
 		m.changeKeys(ctx, peer, func(k events.PairingKeys) events.PairingKeys { return admitting(k, "", false) })
 	}
 }
 
-// recordLogin records which key all services of this site use at a peer.
+// recordLogin records which key all services of this site must use to log in at a peer: the key specific to that peer
+// if pairingKey is true, and otherwise the general site key.
 func (m *Monitor) recordLogin(ctx context.Context, peer events.PeerAdded, pairingKey bool) {
 	m.changeKeys(ctx, peer, func(k events.PairingKeys) events.PairingKeys {
 		k.DialsWithPairingKey = pairingKey
@@ -88,13 +105,15 @@ func (m *Monitor) recordLogin(ctx context.Context, peer events.PeerAdded, pairin
 	})
 }
 
-// recordsOf returns a peer's records in all pools that know it by the same site key.
+// recordsOf returns a peer's record from each pool that is shared with it. It leaves out records that have another
+// public key for that site than peer has.
 func (m *Monitor) recordsOf(peer events.PeerAdded) []events.PeerAdded {
 	all := statelog.Get(m.stateLog, func(st *state.State) []events.PeerAdded { return st.RecordsOf(peer.Peer) })
 	return slices.DeleteFunc(all, func(f events.PeerAdded) bool { return f.Key != peer.Key })
 }
 
-// changeKeys changes the pairing keys in all records of a peer. After a failure, the next hello repeats the change.
+// changeKeys applies change to the login key settings in each pool's record of a peer, and publishes the records that
+// differ. A failure is only logged, because the next periodic hello message causes the same change again.
 func (m *Monitor) changeKeys(ctx context.Context, peer events.PeerAdded, change func(events.PairingKeys) events.PairingKeys) {
 	for _, was := range m.recordsOf(peer) {
 		if change(was.PairingKeys) == was.PairingKeys {

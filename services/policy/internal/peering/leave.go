@@ -15,8 +15,9 @@ import (
 	"tidemark/services/policy/internal/statelog"
 )
 
-// sendLeaves notifies a site of the pools in which it is no longer a peer. Failed requests are repeated on a later
-// visit.
+// sendLeaves tells the connected site of each pool in which it is no longer a peer, and records each delivery. A failed
+// request is repeated on a later connection. If the site's NATS server denies such a request, none is sent for
+// leaveBackoffMax.
 func (m *Monitor) sendLeaves(ctx context.Context, conn peerConn) {
 	if ctx.Err() != nil || time.Since(m.contacts.get(conn.relation.Peer).leaveDenied) < leaveBackoffMax {
 		return
@@ -34,6 +35,7 @@ func (m *Monitor) sendLeaves(ctx context.Context, conn peerConn) {
 	}
 }
 
+// sendLeave sends the signed request that tells the connected site that the peering f has ended.
 func (m *Monitor) sendLeave(ctx context.Context, conn peerConn, f events.PeerAdded) error {
 	pool := f.PoolThere()
 	request, err := m.dialer.Sign(api.SharedLeave.At(pool).Subject(), pool, api.Leave{
@@ -45,7 +47,8 @@ func (m *Monitor) sendLeave(ctx context.Context, conn peerConn, f events.PeerAdd
 	return api.SharedLeave.At(pool).Do(ctx, api.ToSite(conn.nc), request)
 }
 
-// recordLeaveDelivered records that a former peer has received its removal, unless it has rejoined since.
+// recordLeaveDelivered records that the former peer f has been told of its removal, so that it is not told again. It
+// does nothing if that site has rejoined the pool since.
 func (m *Monitor) recordLeaveDelivered(ctx context.Context, f events.PeerAdded) {
 	_, err := m.stateLog.Change(ctx, "end a peering of "+f.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
 		if p := st.PoolOrFormer(f.Pool); p == nil || p.Departed[f.Peer].At != f.At {
@@ -77,9 +80,10 @@ func (m *Monitor) applyEndings(ctx context.Context, conn peerConn, ended []api.E
 	}
 }
 
-// RemoveEndedPeer removes a peer that has ended the peering, and returns its record. It returns the zero value if the
-// site is not a peer or has rejoined. since is the join time for which the caller verified the ending, or zero if
-// unknown.
+// RemoveEndedPeer removes a site from the peers of a pool, because that site has ended the peering, and returns the
+// removed record. It returns the zero value if the site is not a peer, or has joined again so that e refers to an
+// earlier peering. If since is not zero, it is the start time of the peering that the caller has authenticated e
+// against, and only that peering is removed.
 func (m *Monitor) RemoveEndedPeer(ctx context.Context, site string, e api.Ending, since events.Instant) (was events.PeerAdded, err error) {
 	_, err = m.stateLog.Change(ctx, "end a peering of "+e.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
 		was = events.PeerAdded{}
@@ -99,7 +103,9 @@ func (m *Monitor) RemoveEndedPeer(ctx context.Context, site string, e api.Ending
 	return was, err
 }
 
-// handleLeave answers a site that announces that it has left a pool.
+// handleLeave handles a peer's signed announcement that it has ended the peering of a pool, and removes that peer. It
+// refuses if the site at the peer's known address still considers itself a peer, because the sender is then only a copy
+// of that site.
 func (m *Monitor) handleLeave(ctx context.Context, signed api.Signed) (api.Nothing, error) {
 	var l api.Leave
 	if err := json.Unmarshal(signed.Body, &l); err != nil {
@@ -122,7 +128,8 @@ func (m *Monitor) handleLeave(ctx context.Context, signed api.Signed) (api.Nothi
 	if err != nil || removed.Peer != "" {
 		return api.Nothing{}, err
 	}
-	// This site had removed the peer already, which the request shows the other site to know.
+	// This site had already removed the peer. The request shows that the peering is over there too, so that site need not
+	// be told any more.
 	for _, f := range m.relationTo(l.From).Former {
 		if f.Pool == l.Pool {
 			m.recordLeaveDelivered(ctx, f)
@@ -131,9 +138,10 @@ func (m *Monitor) handleLeave(ctx context.Context, signed api.Signed) (api.Nothi
 	return api.Nothing{}, nil
 }
 
-// isStillPeer sends a hello to the peer's known address, and reports whether the site there is unaware of the leave
-// request. The request then comes from a copy of that site: after copying a site for a test, an operator removes the
-// copy's peers.
+// isStillPeer checks a request to end a peering against the peer itself. It contacts the peer at its known address, and
+// returns true if the site there answers and has not ended the peering. The request then came from a copy of that site.
+// That happens when an operator copies a site's data for a test and removes the copy's peers, which must not end the
+// original's peerings.
 func (m *Monitor) isStillPeer(ctx context.Context, l api.Leave) (stays bool) {
 	r := m.relationTo(l.From)
 	if !slices.Contains(r.Shared, l.Pool) || r.Peer.URL == "" {
@@ -151,8 +159,9 @@ func (m *Monitor) isStillPeer(ctx context.Context, l api.Leave) (stays bool) {
 	return stays && err == nil
 }
 
-// endingMatches reports whether an ending refers to the current peering. An old ending must not end a peering that a
-// new token began. Release 0.1.0 does not store the token of an import, so an empty token matches any.
+// endingMatches reports whether e, a site's notice that it has ended a peering, refers to the peering known. Both name
+// the token with which the peering began, so an old notice cannot end a newer peering. Release 0.1.0 does not store the
+// token of an import, so an empty token matches any token.
 func endingMatches(e api.Ending, known events.PeerAdded) bool {
 	return e.Token == known.Token || e.Token == "" || known.Token == ""
 }

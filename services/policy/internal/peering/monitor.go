@@ -76,7 +76,9 @@ func (m *Monitor) Run(ctx context.Context) {
 	}
 }
 
-// monitorPeer visits one site periodically, and immediately when its relation changes.
+// monitorPeer contacts the site with the given UUID periodically until ctx ends, and at once when the peerings with
+// that site change. For a current peer, it records whether the site is reachable. A former peer is contacted only until
+// it has been told of its removal.
 func (m *Monitor) monitorPeer(ctx context.Context, site string) {
 	leaveAttempts := 0
 	for ctx.Err() == nil {
@@ -112,7 +114,7 @@ func (m *Monitor) relationTo(site string) state.Relation {
 	return statelog.Get(m.stateLog, func(st *state.State) state.Relation { return st.Relation(site, statelog.Now()) })
 }
 
-// awaitChange returns when a relation has changed, or after timeout.
+// awaitChange returns when this site's peerings with another site differ from was, or after timeout.
 func (m *Monitor) awaitChange(ctx context.Context, was state.Relation, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -128,17 +130,23 @@ func (m *Monitor) awaitChange(ctx context.Context, was state.Relation, timeout t
 	wg.Wait()
 }
 
-// visit connects to a site, sends a hello and any pending leave requests, and returns an error if the site is
-// unreachable. If the hello is denied, it tries the other shared pools. answering is set if the visit answers that
-// site's hello, so that the site does not send another one back.
+// visit connects to another site, sends a hello (the periodic message that announces this site's address and keys), and
+// tells the site of any peerings that this site has ended. It returns an error if the site is unreachable.
+//
+// A hello is addressed to one shared pool. If the site denies it, visit tries the other shared pools. If all are
+// denied, no hello is sent for helloDeniedBackoff. answering is set if the visit answers that site's hello, so that the
+// site does not send another hello back.
 func (m *Monitor) visit(ctx context.Context, r state.Relation, answering bool) error {
 	known := m.contacts.get(r.Peer)
 	sendsHello := time.Since(known.helloDenied) >= helloDeniedBackoff
+	// Log in with the pairing key (the key for this peer only) if that is the recorded choice. Also try it if the peer's
+	// replies contradict the key in use (keyDisputed).
 	recorded := r.Peer.DialsWithPairingKey
 	r.Peer.DialsWithPairingKey = recorded || known.keyDisputed > 0
 
 	helloAndLeaves := func(ctx context.Context, conn peerConn) error {
-		// A visit that began before another node's switch must not undo it.
+		// Record which key worked, unless it is the general site key and that was the recorded choice. Another node may have
+		// switched the record to the pairing key since this visit began, and that switch must not be undone.
 		if used := conn.relation.Peer.DialsWithPairingKey; used || recorded {
 			m.recordLogin(ctx, conn.relation.Peer, used)
 		}
@@ -169,8 +177,12 @@ func (m *Monitor) visit(ctx context.Context, r state.Relation, answering bool) e
 // shares that pool. The connection is unusable afterwards.
 var errHelloDenied = errors.New("it denies a hello for this pool")
 
-// exchangeHello sends a hello and applies the reply. It returns nil if the site was reached, even if the site does not
-// recognise this peer, or has no responder (release 0.1.0 has no hellos).
+// exchangeHello sends a hello (the periodic contact message) to a peer, and applies the reply: whether the peer reaches
+// this site, its key status, its address, and the peerings that it has ended. If answering is set, the hello answers
+// one from the peer, and the address is ignored.
+//
+// It returns nil whenever the peer's site was reached. That includes a site that does not recognise this one as a peer,
+// and a site where nothing answers hellos, as in release 0.1.0.
 func (m *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bool) error {
 	reply, err := m.sendHello(ctx, conn, answering)
 	update := func(f func(*contact)) { m.contacts.update(conn.relation.Peer, f) }
@@ -201,8 +213,9 @@ func (m *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bo
 	return nil
 }
 
-// withConn connects to a site for the duration of f. If the site refuses one of this site's two keys, withConn tries the
-// other, because either site may have been restored or rolled back. The connection's relation has the key that worked.
+// withConn connects to a peer for the duration of f. This site has two login keys: its general site key, and a pairing
+// key for this peer. If the peer refuses the recorded key, withConn tries the other key, because either site may have
+// been restored or rolled back. In the connection that f gets, relation.Peer.DialsWithPairingKey says which key worked.
 func (m *Monitor) withConn(ctx context.Context, r state.Relation, f func(context.Context, peerConn) error) error {
 	ctx, cancel := context.WithTimeout(ctx, m.timeouts.Visit)
 	defer cancel()

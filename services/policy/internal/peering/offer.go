@@ -12,7 +12,9 @@ import (
 	"tidemark/services/policy/internal/state"
 )
 
-// offer returns the signed offer of this site's pairing key to the other site of a join, or nil if it has no key.
+// offer returns the signed message in which this site names its pairing key, the key with which it will log in at one
+// new peer only. The parameters are that peer's UUID, the ID of the token by which the sites are being paired, and this
+// site's address. It returns nil if this site has no key.
 func (c *Pairing) offer(to, token string, own api.Endpoint) (*api.Signed, error) {
 	key := c.dialer.PairingKey(to)
 	if key == "" {
@@ -24,8 +26,12 @@ func (c *Pairing) offer(to, token string, own api.Endpoint) (*api.Signed, error)
 	return &signed, err
 }
 
-// withOffer returns the record of a new peer. If the peer has made an offer that this site can take, the pairing uses
+// withOffer completes and returns the record of a new peer. signed is the peer's offer of a pairing key (a login key
+// for this pair of sites only), or nil. If the offer is valid and all nodes here support such keys, the peering uses
 // pairing keys from its start.
+//
+// It fails if the offer is invalid. It also fails if another pool already uses pairing keys with a site of the same
+// UUID, and nothing proves that the new peer is that site.
 func (c *Pairing) withOffer(st *state.State, peer events.PeerAdded, signed *api.Signed) (*events.PeerAdded, error) {
 	var offer api.KeyOffer
 	expected := api.Correspondents{From: peer.Peer, To: c.node.Site.UUID}
@@ -53,8 +59,12 @@ func (c *Pairing) withOffer(st *state.State, peer events.PeerAdded, signed *api.
 	return &peer, nil
 }
 
-// isSameSite reports whether a new record leads to the known site of its UUID, and nowhere else. A pairing key depends
-// only on the UUID, so an impostor's address would get that site's logins. offer is verified, or empty.
+// isSameSite reports whether peer, a new record with the same site UUID as known, really leads to the known site and
+// nowhere else. The public keys must match. Each address and the certificate authority must be known already, or be
+// named in offer, which the caller has verified as signed by that site. offer is empty if the site made none.
+//
+// This site derives its login key for a peer from the peer's UUID alone. So an impostor that claimed the UUID with its
+// own address would receive logins that are valid at the real site.
 func isSameSite(known, peer events.PeerAdded, offer api.KeyOffer) bool {
 	switch {
 	case peer.Key != known.Key:

@@ -81,7 +81,8 @@ func (c *Pairing) Handlers() []rpc.Handler {
 	}
 }
 
-// peerToken issues a token, and enables mirroring of the pool if it is off.
+// peerToken issues a token with which one other site can become a peer of a pool. It enables mirroring of the pool if
+// that is off. Only the hash of the token's secret is stored.
 func (c *Pairing) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.PeerTokenReply, error) {
 	ttl := cmp.Or(r.Expires, tokenTTLDefault)
 	if ttl < 0 || ttl > tokenTTLMax {
@@ -132,8 +133,11 @@ func (c *Pairing) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.Pe
 	return api.PeerTokenReply{Token: token, Expires: expires, Enabled: enabled}, err
 }
 
-// peerJoin admits a site that presents a token of this site. If the joining site's number is in use, it adds no peer
-// and replies with Taken, so that the site renumbers itself and tries again.
+// peerJoin admits a site as a peer of a pool, if it presents a valid token that this site has issued.
+//
+// Each site has a number that is part of its tags, and so must be unique. If this site or another of its peers already
+// has the joining site's number, peerJoin adds no peer and replies with Taken. The joining site then picks another
+// number and tries again.
 func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinReply, error) {
 	if err := checkJoin(r); err != nil {
 		return api.JoinReply{}, err
@@ -261,8 +265,9 @@ func (c *Pairing) takenNumbers(st *state.State, except string) []uint16 {
 	return slices.Compact(taken)
 }
 
-// peerRemove removes a peer at once, because it may be gone for good, and the [Monitor] notifies it when it is
-// reachable. For a peer that has ended the peering itself, peerRemove drops the remaining record.
+// peerRemove removes a peer from a pool without contacting it, because the peer may be gone for good. The [Monitor]
+// notifies the peer once it is reachable. If the peer has already ended the peering itself, peerRemove drops the record
+// that was kept to inform the operator.
 func (c *Pairing) peerRemove(ctx context.Context, r api.PeerRemoveRequest) (api.Nothing, error) {
 	named := func(_ *state.State, f events.PeerAdded) bool { return f.Peer == r.Peer || f.Site == r.Peer }
 	if err := c.pools.UnpairLocalPools(ctx, r.Pool, named); err != nil {
@@ -314,11 +319,10 @@ func opposite(d events.Direction) events.Direction {
 	return d
 }
 
-// remotePoolField returns a pool's name in the form of [events.PeerAdded.RemotePool]: empty if it equals the known
-// name.
+// remotePoolField returns the value for a RemotePool field, as in [events.PeerAdded.RemotePool]. name and known are the
+// names of one shared pool at its two sites. The result is name, or "" if both sites use the same name.
 //
-// A pool may have another name at a peer. A request always uses the names of the site that receives it, so grants and
-// replies need no translation.
+// A request always uses the pool names of the site that receives it, so permissions and replies need no translation.
 func remotePoolField(name, known string) string {
 	if name == known {
 		return ""
@@ -335,7 +339,9 @@ const (
 	tokenRetryDelay = 250 * time.Millisecond
 )
 
-// peerImport joins the site that created a token, as a peer of a pool. No lock is held during requests to that site.
+// peerImport imports a token that another site has created, and so makes the two sites peers for a pool. It first asks
+// that site to admit this one, and then records the peer here. If the token comes from this site, the pool becomes a
+// mirror of the token's pool. No lock is held during requests to the other site.
 func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.Peer, error) {
 	r.Direction = cmp.Or(r.Direction, events.ReceiveAndSend)
 	if r.Direction != events.ReceiveAndSend && r.Direction != events.ReceiveOnly {
@@ -389,7 +395,9 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 	return state.APIPeer(*added), nil
 }
 
-// joinRequest returns the request with which this site presents a token. [Pairing.join] adds the site's name and number.
+// joinRequest builds the request with which this site presents a token to the site that issued it, to become its peer.
+// For a two-way peering, the request includes this site's address. The site's name and number are left for
+// [Pairing.join] to fill in.
 func (c *Pairing) joinRequest(r api.PeerImportRequest, token bootstrap) (join api.JoinRequest, err error) {
 	join = api.JoinRequest{
 		Pool: token.Pool, Token: token.Token, Secret: string(token.Secret), UUID: c.node.Site.UUID, Direction: r.Direction,
@@ -415,7 +423,8 @@ func (c *Pairing) joinRequest(r api.PeerImportRequest, token bootstrap) (join ap
 	return join, err
 }
 
-// checkImport makes the checks that need no contact with the other site.
+// checkImport decodes the token in a request to import it, and returns the token's content. It makes all the checks of
+// the import that need no contact with the site that issued the token.
 func (c *Pairing) checkImport(st *state.State, r api.PeerImportRequest) (bootstrap, error) {
 	token, err := decodeToken(r.Token)
 	p := st.Pools[r.Pool]
@@ -493,7 +502,8 @@ func (c *Pairing) checkPeerName(st *state.State, pool string, p *state.Pool, uui
 	return nil
 }
 
-// join requests admission from the token's site, and renumbers this site if its number is taken there.
+// join sends r to the site that issued a token, asking to be admitted as a peer. Each site needs a unique number for
+// its tags. If the other site reports that this site's number is taken, join picks another number and tries again.
 func (c *Pairing) join(ctx context.Context, token bootstrap, r api.JoinRequest) (api.JoinReply, error) {
 	nc, err := c.dialWithToken(ctx, token)
 	if err != nil {
@@ -554,6 +564,8 @@ func (c *Pairing) dialWithToken(ctx context.Context, token bootstrap) (*nats.Con
 	return nc, nil
 }
 
+// checkReply returns an error if the reply to a join request is malformed, or comes from another site than the one that
+// issued the token.
 func checkReply(token bootstrap, r api.JoinReply) error {
 	switch {
 	case r.UUID != token.UUID:
@@ -564,7 +576,8 @@ func checkReply(token bootstrap, r api.JoinReply) error {
 	return nil
 }
 
-// renumber gives the site a number that no site known here or at the peer uses.
+// renumber gives this site a new random site number, the number that makes its tags unique. It avoids the numbers of
+// this site and its peers, and those in taken, which a new peer has reported.
 func (c *Pairing) renumber(ctx context.Context, taken []uint16) error {
 	_, err := c.stateLog.Change(ctx, "change the site number", events.StreamPools, func(st *state.State) (events.Fact, error) {
 		self := st.Identity(c.node.Site)
@@ -578,8 +591,8 @@ func (c *Pairing) renumber(ctx context.Context, taken []uint16) error {
 	return err
 }
 
-// joinLocalPool makes a pool follow another pool of this site, for which the token was created. As in every import, the
-// following pool records its peer last.
+// joinLocalPool makes a pool mirror another pool of this site, for which the token was created. Each pool records the
+// other as a peer. The mirroring pool does so last, so that an interrupted import can be repeated with the same token.
 func (c *Pairing) joinLocalPool(ctx context.Context, pool string, token bootstrap) (api.Peer, error) {
 	self := c.node.Site
 	uuid, name := events.CopyPeer(self.UUID, self.Name, pool)

@@ -128,11 +128,14 @@ func (b bootstrap) key() (*keys.Key, error) {
 	return keys.Parse([]byte(b.Seed))
 }
 
-// createsPool reports whether importing the token creates a pool that is missing. For tokens without an authority,
-// scripts rely on the error.
+// createsPool reports whether importing the token into a pool that does not exist creates that pool. It does so only if
+// the token is for a pool of that name and carries a certificate authority. With other tokens the import fails instead,
+// and scripts rely on that error.
 func (b bootstrap) createsPool(pool string) bool { return b.Authority != "" && b.Pool == pool }
 
-// newTokenKey generates a token's key, if the site's NATS requires authentication.
+// newTokenKey generates the key with which a token's bearer logs in to this site. It returns the public key, which the
+// site stores, and the private seed, which goes into the token. Both are empty unless auth is set, which means that the
+// site's NATS requires authentication.
 func newTokenKey(auth bool) (public string, seed secret, err error) {
 	if !auth {
 		return "", "", nil

@@ -52,7 +52,8 @@ func (c *Client) addressablePeers(pool string) []events.PeerAdded {
 	return addressable
 }
 
-// connect opens a short-lived connection to a peer.
+// connect opens a short-lived NATS connection, with the given connection name, to a peer. The connection does not
+// reconnect, and the caller must close it.
 func (c *Client) connect(peer events.PeerAdded, name string) (*nats.Conn, error) {
 	url, options, err := c.dialer.Route(peer)
 	if err != nil {
@@ -71,8 +72,10 @@ func (c *Client) connect(peer events.PeerAdded, name string) (*nats.Conn, error)
 	return nc, nil
 }
 
-// afterConnect bounds the few requests on a connection that was begun at a time. They take about as many round trips as
-// connecting did, so a slow link gets that much more time, and a dead site costs none.
+// afterConnect returns the context for the few requests that follow a new connection to a peer. began is when
+// connecting started. The timeout is the normal request timeout plus the time that connecting took, up to twice the
+// normal timeout. The requests need about as many round trips as connecting did, so this gives a slow link enough time
+// without lengthening the wait for a dead site.
 func (c *Client) afterConnect(ctx context.Context, began time.Time) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, c.timeouts.Request+min(time.Since(began), c.timeouts.Request))
 }
@@ -93,7 +96,9 @@ func (c *Client) PeerCopies(ctx context.Context, id events.DirectoryID, name eve
 	return copies
 }
 
-// copyAt queries a peer for its copy of the directory with the given history. An empty history matches any.
+// copyAt asks a peer about its copy of the named directory. A failure is reported in the result's Error. history is the
+// ID that all copies of the directory share, and tells a namesake apart. If it is empty, any directory of that name
+// counts. openTimeout is how long to wait for a copy that is not open.
 func (c *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.DirectoryName,
 	history string, openTimeout time.Duration,
 ) api.PeerCopy {
@@ -104,7 +109,12 @@ func (c *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.
 	return result
 }
 
-// describeCopy fills in result for [Client.copyAt], as far as it gets. A peer without the directory leaves it as it is.
+// describeCopy asks a peer about its directory of a name, and fills in result: the role, whether a promotion is under
+// way, and the position of a replica or of a replaced primary. After an error, result has what was learned until then.
+// If the peer has no such directory, result is unchanged.
+//
+// history, unless empty, is the ID that all copies of the local directory share. If the peer's directory has another
+// ID, it is a namesake, and result.Other is set. openTimeout is how long to wait for a replica that is not open.
 func (c *Client) describeCopy(ctx context.Context, result *api.PeerCopy, peer events.PeerAdded, name events.DirectoryName,
 	history string, openTimeout time.Duration,
 ) error {
@@ -154,8 +164,9 @@ func (c *Client) describeCopy(ctx context.Context, result *api.PeerCopy, peer ev
 	return err
 }
 
-// HostStatus requests the status of a directory from its host, at this site or another. A host whose copy is not open
-// has no position. It may be opening the copy or handing it over, so the request is repeated for openTimeout.
+// HostStatus requests the status of a directory from its host, at the site that nc is connected to. It fails if no host
+// has the copy open, because the status then has no position. A host may just be opening the copy or handing it over,
+// so the request is repeated for up to openTimeout. Zero means a single attempt.
 func (c *Client) HostStatus(ctx context.Context, nc *nats.Conn, id events.DirectoryID, openTimeout time.Duration) (api.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Request)
 	defer cancel()
@@ -166,7 +177,7 @@ func (c *Client) HostStatus(ctx context.Context, nc *nats.Conn, id events.Direct
 	for {
 		status, err := api.DirectoryStatus.Call(ctx, api.ToHost(nc, id), api.Nothing{})
 		switch {
-		case err == nil && status.Stream != "":
+		case err == nil && status.Stream != "": // only an open copy names its journal's stream
 			return status, nil
 		case err == nil:
 			err = fault.New(fault.NotReady, "the copy is not open (%s): %s", status.State, cmp.Or(status.Error, "try again"))
@@ -185,8 +196,10 @@ func (c *Client) HostStatus(ctx context.Context, nc *nats.Conn, id events.Direct
 	}
 }
 
-// ResolveHistory returns the history ID of the directory that a name refers to; see [state.ChooseHistory]. If from is
-// empty and there is at most one peer, the name is unambiguous, so it returns "" without a request.
+// ResolveHistory asks the peers which directory a new or resynced replica of a name should follow. It returns that
+// directory's history ID, which all its copies share. from is the site that the operator has chosen, or "". An empty
+// result means that no particular directory is chosen; see [state.ChooseHistory]. If from is empty and at most one peer
+// can be followed, there is no choice, so it returns "" without a request.
 func (c *Client) ResolveHistory(ctx context.Context, name events.DirectoryName, from string) (history string, err error) {
 	addressable := c.addressablePeers(name.Pool)
 	if from == "" && len(addressable) < 2 {
@@ -239,7 +252,8 @@ func (c *Client) historyAt(ctx context.Context, nc *nats.Conn, peer events.PeerA
 // identifyMax limits the concurrent history requests to one peer.
 const identifyMax = 16
 
-// ListPool lists a pool at all its addressable peers concurrently. followers also requests each directory's followers.
+// ListPool asks all peers of a pool that have an address for their directories, concurrently. It returns one listing
+// for each peer, with the reply or the error. If followers is set, each directory also names the sites that follow it.
 func (c *Client) ListPool(ctx context.Context, pool string, followers bool) []*state.Listing {
 	var listings []*state.Listing
 	var wg sync.WaitGroup
@@ -256,9 +270,12 @@ func (c *Client) ListPool(ctx context.Context, pool string, followers bool) []*s
 	return listings
 }
 
+// listPeer connects to one peer, and requests its directories of a shared pool. If followers is set, each directory
+// also names the sites that follow it.
 func (c *Client) listPeer(ctx context.Context, peer events.PeerAdded, pool string, followers bool) ([]api.SharedDirectory, error) {
-	// The connection's name restricts it to a single, nonexistent directory. It thus gets only the grant for listing, not
-	// the grants of thousands of directories each time.
+	// The peer gives a connection permissions for the directory in the connection's name. This name has only the pool, and
+	// so matches no directory. The connection thus gets only the permission to list, instead of permissions for perhaps
+	// thousands of directories at each poll.
 	nc, err := c.connect(peer, grants.ConnectionFor("tidemark trees", pool))
 	if err != nil {
 		return nil, err
@@ -267,8 +284,8 @@ func (c *Client) listPeer(ctx context.Context, peer events.PeerAdded, pool strin
 	return c.listShared(ctx, nc, peer.PoolThere(), followers)
 }
 
-// listShared requests a peer's directories of a pool. Release 0.1.0 rejects a request for followers, which is then
-// repeated without them.
+// listShared requests the directories of a pool from the peer that nc is connected to. If followers is set, it also
+// asks which sites follow each directory. Release 0.1.0 rejects that, so the request is then repeated without it.
 func (c *Client) listShared(ctx context.Context, nc *nats.Conn, pool string, followers bool) ([]api.SharedDirectory, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.List)
 	defer cancel()
@@ -278,14 +295,16 @@ func (c *Client) listShared(ctx context.Context, nc *nats.Conn, pool string, fol
 		filter.Followers = false
 		directories, err = api.SharedList.At(pool).Call(ctx, api.ToSite(nc), filter)
 	}
-	// A reply in parts requires permission to follow a directory there, so it is only the fallback.
+	// The list may be too large for one message, so ask for a reply in parts. That is only the fallback, because it
+	// requires the permission to follow a directory at the peer.
 	if fault.CodeOf(err) == fault.Internal {
 		return api.SharedList.At(pool).Call(ctx, api.ToSite(nc).Taking(), filter)
 	}
 	return directories, err
 }
 
-// IdentifyOffers requests the missing history IDs from the peers, and stores each ID or error in the offers.
+// IdentifyOffers completes offers, the directories that peers have listed. For each directory that lacks its history ID
+// (the ID that all its copies share), it asks the peer, and stores the ID or the error in place.
 func (c *Client) IdentifyOffers(ctx context.Context, offers []state.Offer) {
 	unknown := map[string][]*state.OfferedCopy{} // by peer
 	for _, o := range offers {
@@ -302,7 +321,8 @@ func (c *Client) IdentifyOffers(ctx context.Context, offers []state.Offer) {
 	wg.Wait()
 }
 
-// identifyAt requests the history IDs of directories from one peer.
+// identifyAt asks one peer for the history ID (the ID that all copies of a directory share) of each of its directories
+// in all. It stores each ID or error in that directory's entry.
 func (c *Client) identifyAt(ctx context.Context, peer events.PeerAdded, all []*state.OfferedCopy) {
 	nc, err := c.connect(peer, "tidemark question")
 	if err != nil {

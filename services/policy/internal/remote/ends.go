@@ -18,7 +18,8 @@ import (
 // courtesyTimeout bounds the questions to peers that a removal can do without.
 const courtesyTimeout = 2 * time.Second
 
-// RemovedAt asks a peer which of some histories their primaries have removed.
+// RemovedAt asks a peer which of some directories have been removed by their primaries, and returns those. The
+// directories are given by their history IDs, which all copies of a directory share.
 func (c *Client) RemovedAt(ctx context.Context, peer events.PeerAdded, histories ...string) ([]api.SharedDirectory, error) {
 	nc, err := c.connect(peer, grants.ConnectionFor("tidemark trees", peer.Pool)) // see listPeer
 	if err != nil {
@@ -44,7 +45,9 @@ func (c *Client) ClaimsOf(ctx context.Context, of state.OfferedCopy) ([]events.T
 	return history.Tags, err
 }
 
-// EndAt returns the end of a directory if the site that a replica has followed reports one in time, or else nil.
+// EndAt asks the named site, which a replica has been following, whether the directory was removed by its primary.
+// history is the ID that all copies of the directory share. It returns the site and time of the removal, or nil if the
+// peer reports none within courtesyTimeout.
 func (c *Client) EndAt(ctx context.Context, site string, name events.DirectoryName, history string) *events.DirectoryEnd {
 	found := make(chan *events.DirectoryEnd, 1) // a channel, because the call may outlast askBriefly
 	c.askBriefly(ctx, name.Pool, []string{site}, func(ctx context.Context, peer events.PeerAdded) {
@@ -62,7 +65,9 @@ func (c *Client) EndAt(ctx context.Context, site string, name events.DirectoryNa
 	}
 }
 
-// EndIn returns the end of a directory among a peer's removals, or nil. Whether to keep a copy is each site's own choice.
+// EndIn looks for a directory, by path and history ID, in a peer's list of removed directories. It returns the site and
+// time of the removal, or nil. The peer's flag Kept is not copied, because each site decides for itself whether to keep
+// its copy.
 func EndIn(removed []api.SharedDirectory, name events.DirectoryName, history string) *events.DirectoryEnd {
 	for _, d := range removed {
 		if d.Path == name.Path && d.History == history {
@@ -72,8 +77,9 @@ func EndIn(removed []api.SharedDirectory, name events.DirectoryName, history str
 	return nil
 }
 
-// AwaitReplicas gives the connected replicas of a primary a moment to receive the end of its journal. One that lacks
-// the removal of the last image would ask its operator what to do with that.
+// AwaitReplicas waits briefly until the connected replicas of a primary have received all its entries. It is called
+// before an empty directory is removed. A replica that missed the removal of the last image would not be empty, so it
+// would not be removed automatically, and its operator would have to decide what to do with it.
 func (c *Client) AwaitReplicas(ctx context.Context, id events.DirectoryID, name events.DirectoryName) {
 	if len(c.addressablePeers(name.Pool)) == 0 {
 		return
@@ -97,8 +103,8 @@ func (c *Client) AwaitReplicas(ctx context.Context, id events.DirectoryID, name 
 	})
 }
 
-// askBriefly calls ask for some peers of a pool concurrently. It returns after courtesyTimeout even if a call is still
-// connecting.
+// askBriefly calls ask concurrently for each peer of a pool whose name is in sites, and waits for the calls. It returns
+// after courtesyTimeout at the latest, even if a call is still connecting.
 func (c *Client) askBriefly(ctx context.Context, pool string, sites []string, ask func(context.Context, events.PeerAdded)) {
 	ctx, cancel := context.WithTimeout(ctx, courtesyTimeout)
 	var wg sync.WaitGroup

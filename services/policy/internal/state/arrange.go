@@ -14,7 +14,8 @@ type arrangement struct {
 	step func(*clusterView) events.Fact // returns nil if the row does not apply
 }
 
-// arrangements returns the third table of the package comment.
+// arrangements returns the rules that add, drop, move or change the role of a directory's standbys, in order of
+// priority. The package comment shows them as its third table.
 func arrangements() []arrangement {
 	return []arrangement{
 		{"make a master", (*clusterView).makeMaster},
@@ -26,7 +27,9 @@ func arrangements() []arrangement {
 	}
 }
 
-// arrange returns the next change to the directory's set of seats, or else the time at which to decide again.
+// arrange returns the next change that brings the directory's standbys closer to the configured set of copies. If no
+// change is due, the decision has only the time at which to decide again. Nothing changes before an owner has first
+// acquired the directory, or while a majority of the masters lacks a complete copy (the outcome "absent").
 func (c *clusterView) arrange() Decision {
 	if c.owner != nil && c.v.a.EverAcquired && c.v.d.Quorum.Outcome != events.OutcomeAbsent {
 		for _, row := range arrangements() {
@@ -41,7 +44,8 @@ func (c *clusterView) arrange() Decision {
 // isSoft reports whether a member is the soft copy that is configured for its node.
 func (c *clusterView) isSoft(m *member) bool { return m.role == c.want.softRole(m.node) }
 
-// regular returns the members that count as masters or slaves and satisfy all conditions.
+// regular returns the members (the nodes with a seat) that satisfy all conditions. It leaves out the configured soft
+// copies, which do not count as masters or slaves.
 func (c *clusterView) regular(conditions ...func(*member) bool) []*member {
 	return filter(slices.DeleteFunc(slices.Clone(c.members), c.isSoft), conditions...)
 }
@@ -49,7 +53,8 @@ func (c *clusterView) regular(conditions ...func(*member) bool) []*member {
 // copiesWanted returns the wanted number of masters and slaves.
 func (c *clusterView) copiesWanted() int { return c.want.Masters + c.want.Slaves }
 
-// countInZone counts the given members, other than the node's own, that are in the node's zone.
+// countInZone returns how many of the members in among are at other nodes of the same zone as node. It returns 0 if
+// node has no zone.
 func (c *clusterView) countInZone(node string, among []*member) int {
 	zone := c.v.s.zone(node)
 	if zone == "" {
@@ -62,8 +67,9 @@ func (c *clusterView) assignSeat(node string, role events.Role) events.Fact {
 	return c.v.copySeat(node).mapTo(node, role)
 }
 
-// makeMaster gives a healthy slave a vote if there are too few masters. If a slave in a zone with fewer masters is not
-// healthy yet, makeMaster waits for that slave.
+// makeMaster returns the fact that turns a healthy slave into a master, if the directory has too few masters that are
+// staying. Otherwise it returns nil. It prefers the zone with the fewest masters. If the slave in that zone is not
+// healthy yet, makeMaster returns nil and so waits for that slave.
 func (c *clusterView) makeMaster() events.Fact {
 	masters := c.regular((*member).isMaster, (*member).stays)
 	if len(masters) >= c.want.Masters {
@@ -85,8 +91,9 @@ func (c *clusterView) makeMaster() events.Fact {
 	return c.assignSeat(best.node, events.Master)
 }
 
-// leastNeeded returns the copy that is cheapest to lose. It returns nil if there is none, or if the owner is leaving or
-// unhealthy and must be replaced first.
+// leastNeeded returns the standby in among that the directory can best do without, or nil if among has no standby. It
+// also returns nil while the owner is unhealthy or is leaving (due to lose its copy), because the owner must be
+// replaced first.
 func (c *clusterView) leastNeeded(among []*member) *member {
 	if c.owner.leaving || !c.owner.isHealthy() {
 		return nil
@@ -108,8 +115,11 @@ func (c *clusterView) leastNeeded(among []*member) *member {
 	})
 }
 
-// canSpare reports whether at least want members remain without m. If m is or may be healthy, that many others must be
-// healthy. Otherwise they need only exist, but a leaving m stays while its replacement is still syncing.
+// canSpare reports whether the copy m can be taken out of the group among, which must keep want copies. That is always
+// so if want other copies are healthy.
+//
+// If m is gone, faulty or incomplete, it is enough that want other copies exist, healthy or not. However, if such an m
+// is due to be dropped (leaving), it stays while another copy, its replacement, is still syncing.
 func canSpare(m *member, among []*member, want int) bool {
 	others := filter(among, func(other *member) bool { return other != m })
 	if len(filter(others, (*member).isHealthy)) >= want {
@@ -121,8 +131,9 @@ func canSpare(m *member, among []*member, want int) bool {
 	return len(others) >= want && unusable && !awaitsReplacement
 }
 
-// dropCopy unmaps a surplus standby, or one whose node is retired and gone. If the node is configured for a soft copy,
-// the standby becomes that soft copy instead.
+// dropCopy returns the fact that takes the seat from the least needed standby, or nil if that standby must stay. The
+// standby goes if enough other copies remain, or if its node is gone and retired (removed from the site for good). If
+// the node is configured for a soft copy, the standby becomes that soft copy instead.
 func (c *clusterView) dropCopy() events.Fact {
 	all := c.regular()
 	m := c.leastNeeded(all)
@@ -146,7 +157,9 @@ func (c *clusterView) dropCopy() events.Fact {
 	return &events.CopyUnmapped{Directory: c.v.d.ID, Pool: c.v.d.Name.Pool, Node: m.node, At: c.v.now}
 }
 
-// makeSlave turns a surplus master into a slave, and likewise a former soft copy that is still needed.
+// makeSlave returns the fact that turns a surplus master into a slave. Failing that, it makes a slave of a soft copy
+// that is no longer configured as soft, if the directory needs that copy to reach its wanted number of copies. It
+// returns nil if neither applies.
 func (c *clusterView) makeSlave() events.Fact {
 	masters := c.regular((*member).isMaster)
 	if m := c.leastNeeded(masters); m != nil && canSpare(m, masters, c.want.Masters) {
@@ -160,7 +173,12 @@ func (c *clusterView) makeSlave() events.Fact {
 	return nil
 }
 
-// bestFreeNode returns the best node for a copy in addition to the given members, or "" if no node can take one.
+// bestFreeNode returns the best node for a new standby, or "" if no node can take one. existing are the copies that the
+// standby will join. The node must have no seat of the directory, and must not be reserved for a soft copy. Zones with
+// few existing copies are preferred, and then nodes with few seats.
+//
+// If the directory is a replica of another directory of this site (its original), the original's node is the last
+// choice, because the loss of that node would take both.
 func (c *clusterView) bestFreeNode(existing []*member) (best string) {
 	original := c.v.originalNode()
 	order := func(a, b string) int {
@@ -188,8 +206,9 @@ func (c *clusterView) addSlave(node, replaces string) events.Fact {
 	return (*events.CopyMapped)(f)
 }
 
-// addCopy maps a new standby if too few copies will remain. The owner must be healthy, because it is the source of the
-// data.
+// addCopy returns the fact that adds a standby if too few copies will remain once the leaving copies are dropped. If a
+// standby is leaving and has no replacement yet, the new standby is recorded as its replacement. addCopy returns nil if
+// no copy is needed, if no node is free, or if the owner, which is the source of the data, is not healthy.
 func (c *clusterView) addCopy() events.Fact {
 	staying := c.regular((*member).stays)
 	if len(staying) >= c.copiesWanted() || !c.owner.isHealthy() {
@@ -207,7 +226,8 @@ func (c *clusterView) addCopy() events.Fact {
 	return c.addSlave(node, "")
 }
 
-// addSoftCopy maps a configured soft copy to its node, if that has no seat yet. The owner must be healthy, as in addCopy.
+// addSoftCopy returns the fact that gives a configured soft copy its seat, if the copy's node can take a seat and has
+// none yet. Otherwise it returns nil. The owner must be healthy, because it is the source of the data.
 func (c *clusterView) addSoftCopy() events.Fact {
 	for _, node := range c.want.softNodes() {
 		if c.owner.isHealthy() && c.v.s.acceptsCopies(node) && !c.v.d.Mapping.hasSeat(node) {
@@ -217,8 +237,10 @@ func (c *clusterView) addSoftCopy() events.Fact {
 	return nil
 }
 
-// moveCopy starts to replace a copy if another node has a better zone or less load. It acts only while all copies are
-// healthy, and never moves the owner.
+// moveCopy returns the fact that starts to move a standby to a node in a less crowded zone or with less load, or nil.
+// The fact adds a new standby there, and the old standby is dropped once the new one is healthy. moveCopy acts only
+// while all copies are healthy, and never moves the owner. A standby must first have been at its node for the throttle,
+// the configured minimum time between moves.
 func (c *clusterView) moveCopy() events.Fact {
 	all := c.regular()
 	if len(all) != c.copiesWanted() || len(c.regular((*member).isHealthy, (*member).stays)) != len(all) {
@@ -251,8 +273,9 @@ func (c *clusterView) moveCopy() events.Fact {
 	return nil
 }
 
-// hasObsoleteFiles reports whether a node without a seat still has files, although the directory has all its copies
-// elsewhere.
+// hasObsoleteFiles reports whether the node of a former standby should now delete its files of the directory. That is
+// so if the node has no seat any more, still has the files and is running, and all wanted copies are healthy at other
+// nodes.
 func (v copySeat) hasObsoleteFiles() bool {
 	c := v.cluster
 	if c == nil || c.owner == nil {
@@ -266,6 +289,7 @@ func (v copySeat) hasObsoleteFiles() bool {
 	return canDelete && c.owner.isHealthy() && len(c.regular((*member).isHealthy)) >= c.copiesWanted()
 }
 
+// deleteFiles returns the request that makes a former standby's node delete its files of the directory.
 func (v copySeat) deleteFiles() events.Fact {
 	target, _ := v.target()
 	f := v.release(target, v.Role)

@@ -97,7 +97,9 @@ func (a *Assignments) occupancy(of events.Assignment) *Occupancy {
 	return a.Others[of.Node]
 }
 
-// applyRequest records a pending request. An acquire makes its recipient a host, and marks all other hosts as replaced.
+// applyRequest records that an acquire or a release of the seat has been requested and is not acknowledged yet. The
+// recipient of an acquire counts as a host from now on, because it may open the copy at any time. All other hosts of
+// the seat are then marked as replaced.
 func (o *Occupancy) applyRequest(r Request) {
 	if o.Pending == nil {
 		o.Pending = map[string]Request{}
@@ -126,8 +128,10 @@ func (o *Occupancy) applyRequest(r Request) {
 // incarnationsMax is how many incarnations of one instance are remembered as hosts.
 const incarnationsMax = 16
 
-// forgetOldest drops the oldest incarnation of an instance if there are too many, since each restart leaves one. This
-// is safe because the fence of a later incarnation also covers it.
+// forgetOldest bounds the seat's list of hosts, to which each restart of a service adds one incarnation (one run of
+// that service). The parameter is the incarnation that was just added. If its node and service have too many
+// incarnations in the list, the oldest is dropped. The dropped host is still fenced, because the fence of a later
+// incarnation covers all earlier epochs.
 func (o *Occupancy) forgetOldest(of Occupant) {
 	count, oldest := 0, of
 	for occupant, h := range o.Hosts {
@@ -144,8 +148,10 @@ func (o *Occupancy) forgetOldest(of Occupant) {
 	}
 }
 
-// takeRequest removes and returns the pending request that an acknowledgement answers. An acknowledgement that does not
-// repeat a pending request exactly changes nothing.
+// takeRequest removes and returns the pending request that the acknowledgement ack answers. release says whether ack is
+// for a release or for an acquire. If no pending request matches exactly, takeRequest returns false and removes
+// nothing. mark is the journal mark in the acknowledgement: if it comes from a primary's owner, it raises the highest
+// known tag.
 func (a *Assignments) takeRequest(ack events.Assignment, release bool, mark events.Mark) (Request, bool) {
 	o := a.occupancy(ack)
 	r, ok := o.Pending[ack.Operation]
@@ -159,7 +165,9 @@ func (a *Assignments) takeRequest(ack events.Assignment, release bool, mark even
 	return r, true
 }
 
-// applyAcquireAck applies the result of an acquire to its seat and, on success, to Copies and Owned.
+// applyAcquireAck applies a node's answer to a request to acquire a seat. A failure is recorded at the seat. A success
+// records that the node hosts the seat and has a copy. For the owner's seat, a success also records whether the site is
+// now the primary.
 func (a *Assignments) applyAcquireAck(f *events.AcquireAcknowledged) {
 	r, ok := a.takeRequest(f.Assignment, false, f.Mark)
 	if !ok {
@@ -197,7 +205,9 @@ func (a *Assignments) applyAcquireAck(f *events.AcquireAcknowledged) {
 	a.Owned = f.Role == events.Master
 }
 
-// applyReleaseAck applies the result of a release. A release that did not quiesce the directory counts as a failure.
+// applyReleaseAck applies a node's answer to a request to release a seat or to discard an old copy. After a successful
+// release, the node is no longer a host. A release counts as failed if the directory is not quiesced, which means that
+// some of its activity has not stopped yet.
 func (a *Assignments) applyReleaseAck(f *events.ReleaseAcknowledged) {
 	r, ok := a.takeRequest(f.Assignment, true, f.Mark)
 	if !ok {
@@ -219,7 +229,9 @@ func (a *Assignments) applyReleaseAck(f *events.ReleaseAcknowledged) {
 		delete(o.Hosts, occupantOf(f.Assignment))
 		a.recordRemoval(r)
 		return
-	case !isHost && !r.Demote && !r.Remove: // a failed owner has stopped: its errors no longer concern the directory
+	case !isHost && !r.Demote && !r.Remove:
+		// The release only stopped a former owner that kept retrying after a failed acquire. That node never had the
+		// directory open, so its errors do not concern the seat.
 		return
 	case code == "" && !f.Quiesced:
 		code = fault.Timeout

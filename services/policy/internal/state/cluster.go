@@ -140,7 +140,8 @@ func (s *State) acceptsCopies(node string) bool {
 	return s.serviceAlive(node, events.ServiceReplayer) && s.Traits[Key{node, events.ServiceReplayer}].Seats && !s.Retired[node]
 }
 
-// nodeLacking returns the first live node whose version lacks a trait, or "".
+// nodeLacking returns the first node, by name, with a running service whose release lacks some feature, or "". has
+// reports whether a service's traits include the feature.
 func (s *State) nodeLacking(has func(events.Traits) bool) (node string) {
 	for k := range s.Instances {
 		if !has(s.Traits[k]) && (node == "" || k.Node < node) {
@@ -150,7 +151,9 @@ func (s *State) nodeLacking(has func(events.Traits) bool) (node string) {
 	return node
 }
 
-// downNodeLacking is nodeLacking for the nodes that may return. At a live node, only running services count.
+// downNodeLacking returns the first node, by name, that is down and last ran a release without some feature, or "". has
+// reports whether a service's traits include the feature. A node is down only if none of its services runs. Retired
+// nodes are ignored, because they will not return.
 func (s *State) downNodeLacking(has func(events.Traits) bool) (node string) {
 	live := map[string]bool{}
 	for k := range s.Instances {
@@ -267,8 +270,8 @@ func (s *State) OlderNode() string {
 	return s.nodeLacking(func(t events.Traits) bool { return t.FailureTimeout != 0 })
 }
 
-// CheckInvitationSupport returns an error if a live node of a cluster would refuse invited keys, because it skips their
-// facts.
+// CheckInvitationSupport returns an error if a live node of a cluster runs a release that knows no invitations. Such a
+// node skips the facts that record invited keys, and so would refuse those keys.
 func (s *State) CheckInvitationSupport() error {
 	if node := s.OlderNode(); node != "" {
 		return fault.New(fault.NotReady, "node %s runs a version that would refuse an invited key: upgrade all nodes first", node)
@@ -288,7 +291,9 @@ func (s *State) activeDirectories() []*Directory {
 	return all
 }
 
-// CheckRetirable returns an error if retiring a node requires force.
+// CheckRetirable returns an error if a node can be retired (removed from the site for good) only by force. That is so
+// if the node is configured for a soft copy, if too few nodes would remain for a directory's copies, or if the node is
+// down and has a directory's only usable copy.
 func (s *State) CheckRetirable(node string, at events.Instant) error {
 	remaining := len(slices.DeleteFunc(s.ActiveNodes(), func(other string) bool { return other == node }))
 	for _, d := range s.activeDirectories() {
@@ -313,8 +318,9 @@ func (s *State) CheckRetirable(node string, at events.Instant) error {
 	return nil
 }
 
-// RetirementStatus reports the directories that a retired node still has. With force, it reports none for a node that
-// is gone.
+// RetirementStatus reports the progress of a node's removal from the site: how many directories the node still has, and
+// what the first blocked directory is waiting for. If the removal is forced and the node is down, it reports no
+// directories, so there is nothing to wait for.
 func (s *State) RetirementStatus(request api.Retirement, at events.Instant) api.Retiring {
 	out := api.Retiring{Node: request.Node, Warning: s.shortageWarning()}
 	if request.Force && !s.nodeAlive(request.Node) {
@@ -369,7 +375,9 @@ type SoftLog struct {
 // MayHoldWrites reports whether the log may contain undelivered writes.
 func (l SoftLog) MayHoldWrites() bool { return l.Writes > 0 || l.Unknown }
 
-// SoftLogs returns the possible soft logs of a directory. A retired node's log is abandoned once the node has stopped.
+// SoftLogs returns an entry for each current or former soft master of a directory, because its node may have a log of
+// writes that are not delivered to the owner yet. The entries do not have the nodes' reports on those logs yet. A node
+// that is retired and has stopped is left out: its log is abandoned.
 func (s *State) SoftLogs(d *Directory) (all []SoftLog) {
 	for _, node := range d.SoftMasters {
 		if runs := s.serviceAlive(node, events.ServiceReplayer); runs || !s.Retired[node] {
@@ -379,7 +387,8 @@ func (s *State) SoftLogs(d *Directory) (all []SoftLog) {
 	return all
 }
 
-// SoftLogsAt returns the possible soft logs of a node.
+// SoftLogsAt returns an entry for each directory of which a node is or was the soft master, and so may have a log of
+// undelivered writes.
 func (s *State) SoftLogsAt(node string) (all []SoftLog) {
 	for _, d := range s.activeDirectories() {
 		all = append(all, s.SoftLogs(d)...)

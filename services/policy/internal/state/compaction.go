@@ -53,7 +53,9 @@ func NewCompaction(stream string) *Compaction {
 	}
 }
 
-// Add takes the next message: first those of the previous snapshot, and then the stream's from its beginning on.
+// Add adds the stream's next message, whose sequence is seq, to the snapshot that is being built. The caller must add
+// the facts of the previous snapshot first, and then the stream's messages in order. A fact in the format of a later
+// release is kept unread.
 func (c *Compaction) Add(seq uint64, data []byte) {
 	fact, err := events.Unmarshal(data)
 	if err != nil && !errors.Is(err, events.ErrFormat) {
@@ -68,8 +70,10 @@ func (c *Compaction) Add(seq uint64, data []byte) {
 	}
 }
 
-// place returns the slot of a fact, or false if the snapshot does without it. An acknowledgement also takes its request
-// out. The state does not have the fact yet.
+// place returns the slot of a fact in the snapshot that is being built. A slot is a key under which only the newest
+// fact is kept. keep is false if the snapshot does not need the fact. A fact that cancels an earlier fact, as an
+// acknowledgement cancels its request, also removes the earlier fact from the snapshot. place must be called before the
+// fact is applied to c.state.
 func (c *Compaction) place(fact events.Fact) (at slot, keep bool) {
 	unique := slot{unique: c.added}
 	switch f := fact.(type) {
@@ -144,8 +148,9 @@ func (c *Compaction) onlyMovesPeer(f *events.PeerAdded) bool {
 	return was == *f
 }
 
-// concerns returns the directory of a fact of DIRECTORIES, and the node if the fact is about a seat. The newest fact of
-// each kind, directory and node, together with [events.DirectoryRestated], gives the directory's state.
+// concerns returns the directory that a fact of the stream DIRECTORIES is about, and also the node if the fact is about
+// a seat. ok is false for any other fact. Of such facts, a snapshot needs only the newest for each kind, directory and
+// node. Together with [events.DirectoryRestated], they give the directory's state.
 func concerns(fact events.Fact) (id events.DirectoryID, node string, ok bool) {
 	switch f := fact.(type) {
 	case *events.DirectoryMapped:
@@ -174,8 +179,9 @@ func concerns(fact events.Fact) (id events.DirectoryID, node string, ok bool) {
 	return id, "", ok
 }
 
-// recordJoin notes where a new incarnation begins. A snapshot has the facts of an instance's newest incarnation, and of
-// the [events.FormerIncarnations] before it.
+// recordJoin records the place among the added facts at which a new incarnation (one run of a node's service) begins. A
+// repeated announcement of the same incarnation is ignored. Only the places of the service's newest incarnation, and of
+// the [events.FormerIncarnations] before it, are remembered. The snapshot leaves out the facts of older incarnations.
 func (c *Compaction) recordJoin(f *events.InstanceAdded) {
 	k := Key{f.Node, f.Service}
 	joins := c.joins[k]
@@ -201,7 +207,8 @@ func instanceOf(fact events.Fact) (k Key, ok bool) {
 	return Key{}, false
 }
 
-// isObsolete reports whether a fact is about a directory, an incarnation or a token that the state no longer has.
+// isObsolete reports whether the snapshot can leave out a fact, because the fact's subject has been dropped. The
+// subject may be a removed directory, an old incarnation (one run of a node's service), or a token for pairing.
 func (c *Compaction) isObsolete(k keptFact) bool {
 	if id, _, ok := concerns(k.fact); ok {
 		return !c.state.knows(id)
@@ -235,8 +242,10 @@ func (c *Compaction) Facts() ([]events.KeptFact, error) {
 	return facts, nil
 }
 
-// records returns the facts that are made for the snapshot. They restate what does not follow from the kept facts:
-// the directories' seats, the floor, the marks of trees, and the results of answered requests.
+// records returns the extra facts that a snapshot needs besides the original facts that it keeps. They restate what
+// cannot be rebuilt from the kept facts: the directories' seats, which trees of paths are followed or excluded, the
+// results of answered requests, and the floor (the highest epoch and tag of the directories that snapshots have
+// dropped).
 func (c *Compaction) records() (all []events.Fact) {
 	s := c.state
 	for _, directories := range []map[events.DirectoryID]*Directory{s.Directories, s.Forgotten} {

@@ -23,8 +23,10 @@ func (v *view) hasCopyElsewhere(node string) bool {
 	return false
 }
 
-// otherCopy returns a live instance at a node that has a copy but is not the owner's node. For a removal with IfEmpty,
-// it returns none until the owner's copy has been found empty and deleted.
+// otherCopy finds a node, other than the owner's, that can be asked to delete its copy of a directory that is being
+// removed. It returns a running service of that node, and the role that this service hosts. ok is false if there is no
+// such node. If the directory may be removed only when empty (IfEmpty), ok is false until the owner's copy has been
+// found empty and deleted.
 func (v *view) otherCopy() (at Occupant, role events.Role, ok bool) {
 	if v.d.IfEmpty && !v.a.Removed {
 		return Occupant{}, "", false
@@ -65,7 +67,8 @@ func (v *view) bestCopyNode(role events.Role) string {
 	return best
 }
 
-// betterCopy orders the copies of two nodes: a complete one wins, then the higher rank, then the first name.
+// betterCopy reports whether the first node's copy is preferable to the second node's. A complete copy wins over an
+// incomplete copy. Next the higher rank wins, which is that of the more recent owner. The node's name breaks a tie.
 func (v *view) betterCopy(node, than string) bool {
 	incomplete, otherIncomplete := v.isIncompleteAt(node), v.isIncompleteAt(than)
 	if incomplete != otherIncomplete {
@@ -75,8 +78,8 @@ func (v *view) betterCopy(node, than string) bool {
 	return rank > otherRank || (rank == otherRank && node < than)
 }
 
-// isIncompleteAt reports whether a node's copy is known to be in its first sync, or is unmeasured while another copy is
-// complete.
+// isIncompleteAt reports whether a node's copy must be taken as incomplete. That is so if the node last reported an
+// unfinished sync, or if the node has never reported while another node has reported a complete copy.
 func (v *view) isIncompleteAt(node string) bool {
 	measures := v.s.NodeMeasures[v.d.ID]
 	if own, known := measures[node]; known {
@@ -100,16 +103,17 @@ func (v *view) copyLacksJournalService() bool {
 	return owner.Role == events.Slave && onlyReplays && hasCompleteCopy
 }
 
-// promotesElsewhere reports whether a forced promotion must leave the mapped node: that node's copy was incomplete when
-// the primary was lost, and another live node has a complete one.
+// promotesElsewhere reports whether a forced promotion must move the owner's seat to another node. That is so if the
+// copy at the owner's node was incomplete when the primary was lost, and another live node has a complete copy.
 func (v *view) promotesElsewhere() bool {
 	best := v.bestCopyNode(events.Master)
 	forced := v.d.Intent.Force && v.isPromoting()
 	return forced && v.isIncompleteAt(v.owner.Node) && best != "" && !v.isIncompleteAt(best)
 }
 
-// nodeWithIntactCopy applies when a forced promotion would use a copy with quarantined images. It returns a live node
-// whose copy is at the same position and has no quarantined images, or "".
+// nodeWithIntactCopy returns a better node for a forced promotion that would otherwise use a copy with quarantined
+// images. The node is alive, and its copy is complete, at the same position, and free of quarantined images. The result
+// is "" if there is no such node, or if no such promotion is under way.
 func (v *view) nodeWithIntactCopy() string {
 	chosenNode := v.owner.Node
 	if v.promotesElsewhere() {
@@ -151,9 +155,10 @@ func (v *view) deadNodeWithCompleteCopy() (node string) {
 	return node
 }
 
-// hasBetterCopy reports whether a master failed to open at a node with no copy or an old one, while a live node has a
-// newer one. The node with the newer copy was down when the directory was mapped, or the mapped copy was not yet known
-// to be incomplete.
+// hasBetterCopy reports whether a primary failed to open at a node with a missing, old or incomplete copy, while a live
+// node has a better copy. This happens if the better node was down when the owner's node was chosen, or if the chosen
+// copy was not yet known to be incomplete. The result is false for a directory with standbys, whose owner is placed by
+// the take-over rules.
 func (v *view) hasBetterCopy() bool {
 	f := v.owner.failure()
 	acquireFailed := f != nil && !f.Release
@@ -186,8 +191,9 @@ func (v *view) oldCopies() (all []api.OldCopy) {
 	return all
 }
 
-// checkDiscard returns an error if the state shows that a node's copy must stay. Otherwise the node makes the final
-// decision, after it has queried the current host.
+// checkDiscard returns an error if the state shows that a node's old copy of the directory cannot be deleted now. A nil
+// result only allows the request: the node itself makes the final decision, after it has queried the directory's
+// current host.
 func (v *view) checkDiscard(node string) error {
 	name := v.d.Name
 	_, alive := v.s.Instances[Key{node, events.ServiceReplayer}]
@@ -228,8 +234,9 @@ func (s *State) DiscardRequest(id events.DirectoryID, node string, now events.In
 // node is back by then. Afterwards another node takes the replica and waits for the primary.
 const replicaNodeGrace = 15 * time.Minute
 
-// primaryUnreachable reports whether the replica's latest host reported that it cannot reach the primary. A node that
-// gets the replica back therefore keeps it until it has made its own report.
+// primaryUnreachable reports whether the directory is a replica whose latest report says that the primary cannot be
+// reached. The report may come from a former host. So if the replica has just returned to a node, the result stays
+// true, and the replica stays there, until that node has made its own report.
 func (v *view) primaryUnreachable() bool {
 	return v.owner.Role == events.Slave && v.s.Measures[v.d.ID].PrimaryUnreachable
 }
@@ -242,9 +249,12 @@ func (v *view) completeCopyNode(role events.Role) string {
 	return ""
 }
 
-// nodeGraceEnd returns when a replica stops waiting for its node, which is gone with the only complete copy, or zero if
-// it does not wait. For a primary it returns primaryGraceEnd. A departure far in the future is ignored, because the
-// clock must have been set back.
+// nodeGraceEnd returns the time until which the directory waits for its owner's node to come back, instead of moving to
+// another node. Zero means that the directory does not wait.
+//
+// A replica waits if the missing node has its only complete copy and the primary is unreachable, because another node
+// could not fill a new copy. It does not wait if the node's departure is dated far in the future, because the clock
+// must have been set back. For a primary, see [view.primaryGraceEnd].
 func (v *view) nodeGraceEnd() events.Instant {
 	if v.owner.Role == events.Master {
 		return v.primaryGraceEnd()
@@ -272,11 +282,14 @@ func (v *view) nodeGraceEnd() events.Instant {
 // complete.
 const primaryNodeGrace = 30 * time.Second
 
-// primaryGraceEnd returns when a primary stops waiting for its silent node, or zero if it does not wait.
+// primaryGraceEnd returns the time until which a primary without standbys waits for its node, which has stopped
+// answering, instead of moving to another node. Zero means that the primary does not wait. It waits because the node
+// may only be paused, in which case its clients' sessions can continue.
 func (v *view) primaryGraceEnd() events.Instant {
 	node := v.owner.key()
 	silent, known := v.s.Silent[node]
-	resumes := v.s.Traits[node].FailureTimeout != 0 // the node is in a cluster, and its release can resume sessions
+	// A node reports a failure timeout only if it is in a cluster, and runs a version that can resume sessions.
+	resumes := v.s.Traits[node].FailureTimeout != 0
 	if !known || !resumes || v.cluster.placesOwner() {
 		return 0
 	}

@@ -41,9 +41,10 @@ type Decision struct {
 	Wake    events.Instant
 }
 
-// Decide returns the next step for a directory. In order of priority, that is a change of its quorum, the settings
-// or masters that its defaults give it, a step of the owner's seat, a step of a standby's seat, or a change of the set
-// of seats. operation is the ID for any request.
+// Decide returns the next step for a directory, as a fact to publish or a time at which to decide again. If several
+// steps are due, it returns the first of these: announcing a change of the quorum, applying the directory's default
+// settings or default number of masters, a step of the owner's seat, a step of a standby's seat, and a change of the
+// set of seats. If the step is a request to a node, operation becomes the request's ID.
 //
 // Decide is deterministic. A decision with neither Fact nor Wake is valid until a fact changes the state.
 func Decide(s *State, id events.DirectoryID, now events.Instant, operation string) Decision {
@@ -52,14 +53,15 @@ func Decide(s *State, id events.DirectoryID, now events.Instant, operation strin
 		return Decision{Rule: "unknown", Status: Unassociated}
 	}
 
-	// The owner's decision always gives the status. Each of the next two steps overrides the fact before it.
+	// The status always comes from the owner's seat. The next two checks have a higher priority, so each replaces the
+	// fact that was chosen before it.
 	d := v.decide()
 	if f := v.defaultChange(); f != nil {
 		d.Rule = "apply the default"
 		d.Fact = f
 		d.Stream = events.StreamDirectories
 	}
-	if f := v.cluster.quorumChange(); f != nil { // first, so that a new owner finds it
+	if f := v.cluster.quorumChange(); f != nil { // published first, so that a new owner already finds the outcome
 		d.Rule = "quorum"
 		d.Fact = f
 		d.Stream = events.StreamDirectories
@@ -95,8 +97,9 @@ func (v *view) decide() Decision {
 	return d
 }
 
-// walk returns the decision of the first row whose condition is true. A request that is still backing off after a
-// failure becomes a wake time instead of a fact.
+// walk returns the decision of the first rule in table whose condition is true for v. seat is the seat that the table
+// decides on. If the rule would repeat a request that has recently failed at that seat, the decision has no fact. It
+// has the time at which the request may be retried instead.
 func walk[V any](table []rule[V], v V, seat *seatView) Decision {
 	for _, r := range table {
 		if !r.when(v) {
@@ -140,7 +143,10 @@ type rule[V any] struct {
 // The tables are built once, because every decision walks them.
 var transitions, copyTransitions = table(), copyTable()
 
-// table returns the transition table of the owner's seat, the first table of the package comment.
+// table returns the rules that decide the next step of the owner's seat. The first rule whose condition is true
+// applies. Each row has the seat's status, the rule's name, the condition, the function that builds the fact to publish
+// (nil means wait), and whether the directory is stalled for lack of a node. The first table of the package comment
+// explains each row.
 func table() []rule[*view] {
 	return []rule[*view]{
 		{Fencing, "fence", func(v *view) bool { return v.owner.mustFence() }, func(v *view) events.Fact { return v.owner.fence() }, false},
@@ -199,7 +205,10 @@ type copySeat struct {
 	cluster *clusterView
 }
 
-// copyTable returns the transition table of a standby's seat, the second table of the package comment.
+// copyTable returns the rules that decide the next step of a standby's seat. The first rule whose condition is true
+// applies. Each row has the seat's status, the rule's name, the condition, the function that builds the fact to publish
+// (nil means wait), and whether the seat is stalled for lack of its node. The second table of the package comment
+// explains each row.
 func copyTable() []rule[copySeat] {
 	return []rule[copySeat]{
 		{Fencing, "fence", copySeat.mustFence, copySeat.fence, false},
@@ -228,7 +237,8 @@ func (v *view) place() events.Fact { return v.placeAs(v.d.Intent.Role) }
 
 func (v *view) placeMaster() events.Fact { return v.placeAs(events.Master) }
 
-// placeAs maps the owner's seat to the best node for a role. A move between the members of a cluster is a take-over.
+// placeAs returns the fact that gives the owner's seat to the best node for a role. If the directory has standbys and
+// the node changes, the fact is a take-over, which also makes the old owner's node a standby.
 func (v *view) placeAs(role events.Role) events.Fact {
 	node := v.choose(role)
 	if v.cluster.placesOwner() && node != v.owner.Node {
@@ -249,7 +259,9 @@ func (v *view) placeElsewhere() events.Fact {
 	return v.owner.mapTo(v.leastLoadedNode(events.Slave, v.owner.Node), events.Slave)
 }
 
-// acquire returns the owner's acquire request, with any promotion, rescue or resync that is due.
+// acquire returns the request that makes the owner's node open the directory. The request also carries any promotion or
+// resync that is due. After a site rescue, which forms a new site from a surviving node, it tells a primary the tag
+// above which to claim.
 func (v *view) acquire() events.Fact {
 	f := v.owner.acquire()
 	if v.owner.Role == events.Master && v.isPromoting() {
@@ -259,7 +271,9 @@ func (v *view) acquire() events.Fact {
 			f.Promote = events.TagForced
 			f.Replace = v.d.Intent.Replace
 		}
-		if v.d.Rescue.Above > 0 { // a resync may have replaced the rescue's tags by lower ones
+		// After a rescue the site has claimed high tags. A resync may since have replaced the copy by one with lower tags, so
+		// the promotion must be told the highest tag that this site has used.
+		if v.d.Rescue.Above > 0 {
 			f.Above = max(f.Above, v.a.Tag)
 		}
 	}
@@ -282,6 +296,7 @@ func (v *view) acquire() events.Fact {
 	return f
 }
 
+// releaseHost returns the request that makes the owner's host close the directory.
 func (v *view) releaseHost() events.Fact {
 	f := v.owner.releaseOf(v.owner.host())
 	f.KeepAll = v.d.Intent.Role == events.Master && v.d.Intent.Force
@@ -294,8 +309,9 @@ func (v *view) demote() events.Fact {
 	return f
 }
 
-// demoteTarget demotes a directory whose host died, possibly after the demotion but before the acknowledgement. The
-// directory is not acquired first, because an owner would accept writes.
+// demoteTarget returns the request to demote a directory that the owner's node does not have open. The previous host
+// has died, possibly after it demoted the directory but before it acknowledged that. The directory is not acquired
+// first, because it would then be open as a primary and accept writes.
 func (v *view) demoteTarget() events.Fact {
 	target, _ := v.owner.target()
 	f := v.owner.release(target, events.Master)
@@ -310,6 +326,7 @@ func (v *view) removeFromHost() events.Fact {
 	return f
 }
 
+// removeCopy returns the request that makes the owner's node delete its copy, when no host has the directory open.
 func (v *view) removeCopy() events.Fact {
 	target, _ := v.owner.target()
 	f := v.owner.release(target, v.owner.Role)
@@ -338,7 +355,9 @@ func (v *view) refuseRemoval() events.Fact {
 	}
 }
 
-// refuseRoleChange restores the directory's previous role.
+// refuseRoleChange returns the fact that gives up a failed promotion or demotion, and so restores the directory's
+// previous role. If a forced promotion failed for lack of a complete copy, the message names a node that has such a
+// copy but is down.
 func (v *view) refuseRoleChange() events.Fact {
 	f := v.owner.failure()
 	role, message := events.Slave, f.Message

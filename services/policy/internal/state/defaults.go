@@ -24,8 +24,9 @@ func (p PoolSettings) With(r api.PoolSettings) PoolSettings {
 	return p
 }
 
-// CheckPoolSettings returns an error for settings that no pool of the site can have. The default of a cluster is
-// allowed with fewer nodes too, so that a site can prepare to grow.
+// CheckPoolSettings returns an error for settings that no pool of the site can have. The default number of masters may
+// not exceed the number of nodes. However, up to [api.SafeMasters] are always allowed, so that a small site can prepare
+// to grow.
 func (s *State) CheckPoolSettings(r api.PoolSettings) error {
 	if r.ScrubEvery != nil {
 		every := *r.ScrubEvery
@@ -43,7 +44,8 @@ func (s *State) CheckPoolSettings(r api.PoolSettings) error {
 	return nil
 }
 
-// PoolWarnings lists the effects of a request that may surprise an operator. replicas is as in [Cluster.Warnings].
+// PoolWarnings lists the effects of a change of a pool's settings that may surprise an operator. replicas is the number
+// of NATS servers that store the site's streams.
 func (s *State) PoolWarnings(r api.PoolSettings, replicas int) (all []string) {
 	if node := s.OlderNode(); node != "" && replicas > 1 {
 		all = append(all, "node "+node+" runs a version that ignores the settings of pools: upgrade it")
@@ -81,11 +83,13 @@ func (s *State) DefaultMasters(pool string) int {
 	return 0
 }
 
-// fitDefault returns the effective configuration at a site of so many nodes. Unless an operator chose the number of
-// masters, it is the default, or as many as the other copies leave nodes for.
+// fitDefault returns the configuration of copies that applies at a site with the given number of nodes. If an operator
+// chose the number of masters (DefaultMasters is 0), that number stays. Otherwise the directory gets its default number
+// of masters, limited to the nodes that its slaves and soft copies leave free.
 //
-// With two masters, writes stop when either is down. So at a site of two nodes, a directory with one master gets a second
-// only if its default is exactly two. A directory that already has several masters is fitted as at any other site.
+// With two masters, writes stop when either is down. So at a site of two nodes, a directory with one master gets a
+// second master only if its default is exactly two. This exception does not apply to a directory that already has
+// several masters.
 func (c Cluster) fitDefault(nodes int) Cluster {
 	c = c.OrSingle()
 	staysSingle := nodes == 2 && c.DefaultMasters != 2 && c.Masters == 1
@@ -113,7 +117,8 @@ func (s *State) Requested(d *Directory, r api.ClusterSettings) Cluster {
 	return s.fit(d, c)
 }
 
-// fit fits a configuration of a directory to the site. A default waits while a node is too old for copies.
+// fit returns c, a configuration of the copies of d, with its default number of masters adjusted to the site's nodes.
+// The number is not adjusted if an operator chose it, or while a live node runs a release that cannot host standbys.
 func (s *State) fit(d *Directory, c Cluster) Cluster {
 	if c.DefaultMasters == 0 || s.CheckSeatSupport() != nil {
 		return c.OrSingle()
@@ -129,8 +134,8 @@ func (s *State) copyNodes() []string {
 	})
 }
 
-// withSeatsOf adds to nodes the others that have a seat of a directory and are not retired. The state may not know such
-// a node otherwise, because INSTANCES may have been recreated.
+// withSeatsOf returns nodes, extended by each further node that has a seat of d and is not retired. The caller's list
+// may lack such a node, because the stream INSTANCES, which records the site's nodes, may have been recreated.
 func (s *State) withSeatsOf(d *Directory, nodes []string) []string {
 	for seat := range d.Mapping.all() {
 		seated := seat.wanted() && seat.Node != ""
@@ -180,8 +185,8 @@ func (s *State) DefaultWarning(d *Directory) string {
 		d.Name, Plural(c.Masters, "master", "masters"), c.DefaultMasters, len(nodes), strings.Join(nodes, ", "))
 }
 
-// shortageWarning tells of the directories whose default has shrunk too far to survive the loss of a node, or returns
-// "".
+// shortageWarning returns a warning if the site has so few nodes that some directories get fewer masters than their
+// default, and too few to survive the loss of a node. Otherwise it returns "".
 func (s *State) shortageWarning() string {
 	short := slices.DeleteFunc(s.activeDirectories(), func(d *Directory) bool {
 		return s.Intended(d).Masters >= min(d.Cluster.DefaultMasters, api.SafeMasters)
@@ -193,10 +198,11 @@ func (s *State) shortageWarning() string {
 		s.DefaultWarning(short[0]), Plural(len(short), "directory", "directories"))
 }
 
-// hasSingleMaster reports whether a directory would not survive its node, although the site is a cluster.
+// hasSingleMaster reports whether a directory has only one master although the site is a cluster. Such a directory
+// cannot fail over when its node is lost.
 func (s *State) hasSingleMaster(d *Directory) bool {
 	for k := range s.Instances {
-		if s.Traits[k].FailureTimeout != 0 { // only the nodes of a cluster have one
+		if s.Traits[k].FailureTimeout != 0 { // only the nodes of a cluster report a failure timeout
 			return !d.Removing && s.Intended(d).Masters == 1
 		}
 	}

@@ -135,8 +135,9 @@ func (s *State) Describe(id events.DirectoryID, now events.Instant) api.Director
 		out.LastShuffled = api.UnixTime(float64(v.d.Mapping.Owner.At) / float64(time.Second))
 	}
 
-	// Other sites promote based on this field. Proposal, intent and mapping are facts of one stream, so there is no gap
-	// between them, however far the acknowledgements lag.
+	// Another site promotes only if this directory is neither a primary nor Promoting, so there must be no gap between
+	// the two. A promotion is proposed, then requested, and then given its seat. All three are facts of one stream, so no
+	// gap appears, however far the stream of acknowledgements lags.
 	becomingMaster := v.d.Intent.Role == events.Master && (v.changesRole() || v.isPromoting())
 	out.Promoting = v.hasProposal() || becomingMaster
 	if v.owner.hostAcquired() || decision.Status == Fencing {
@@ -158,8 +159,9 @@ func (s *State) Describe(id events.DirectoryID, now events.Instant) api.Director
 	return out
 }
 
-// deadNodeWithNewestCopy returns the node with a master's newest copy if that node is down and the master is mapped
-// elsewhere, or else "". A failed acquire then concerns an older or missing copy, and no data need be given up.
+// deadNodeWithNewestCopy returns the node that has a primary's newest copy, if that node is down and the owner's seat
+// is at another node. Otherwise it returns "". In that situation, a failure to open the directory concerns only an
+// older or missing copy. The operator should start the returned node, and need not give up any data.
 func (v *view) deadNodeWithNewestCopy() string {
 	newest := v.d.Mapping.Owner.Node
 	for node, rank := range v.a.Copies {
@@ -174,8 +176,9 @@ func (v *view) deadNodeWithNewestCopy() string {
 	return newest
 }
 
-// shownState returns the state for the API. It distinguishes a directory that resumes at a restarted node ("resolving")
-// from one that is new to its node ("mapping").
+// shownState returns the directory's state as the API names it, given the decision for the owner's seat. While the
+// directory is being opened, the state is "resolving" if its node has hosted it before and has restarted, and "mapping"
+// if the directory is new to the node.
 func (v *view) shownState(d Decision) string {
 	state := apiState(d)
 	if state == "mapping" && v.owner.targetAlive() && v.owner.wasAcquired() {
@@ -194,8 +197,9 @@ func (v *seatView) wasAcquired() bool {
 	return false
 }
 
-// incarnation returns the incarnation that the seat is mapped to or, if its node is gone, the last one that received a
-// request for it.
+// incarnation returns the ID of the incarnation (one run of a node's service) that should host the seat. If that
+// service is not running, it returns the ID of the incarnation that received a request in the seat's current epoch, or
+// "" if none did.
 func (v *seatView) incarnation() string {
 	if target, alive := v.target(); alive {
 		return target.Incarnation
@@ -275,7 +279,9 @@ func (s *State) DescribeCluster(id events.DirectoryID, now events.Instant) *api.
 	return s.clusterOf(id, now).describe()
 }
 
-// Summary describes the directories that need attention, and counts the others.
+// Summary returns an overview of the site's directories. It describes in full each directory that needs attention,
+// because it is not being served normally, has an error or has unhealthy copies. The other directories are only
+// counted, by node and service.
 func (s *State) Summary(now events.Instant) api.Summary {
 	out := api.Summary{Unusual: []api.Directory{}, Held: []api.Held{}, Copies: map[string]api.CopyCount{}}
 	held := map[Key]int{}

@@ -17,8 +17,9 @@ import (
 // IsPlanClone reports whether a directory was made for the drill of a recovery plan.
 func (d *Directory) IsPlanClone() bool { return d.ClonedFrom.DrillPlan() != "" }
 
-// isListed reports whether a directory appears in lists and counts. Scopes, peers and the status rely on those lists, so
-// even a command of an earlier release leaves a plan's clones alone.
+// isListed reports whether a directory appears in lists and counts. Two kinds do not: a removed replica whose copy is
+// kept, and a clone that was made for the drill of a recovery plan. Commands on whole pools or trees, peers and the
+// status find directories through those lists, so even a command of an earlier release leaves such clones alone.
 func (d *Directory) isListed() bool { return !d.IsKept() && !d.IsPlanClone() }
 
 func (s *State) evolveDrills(fact events.Fact) {
@@ -30,7 +31,8 @@ func (s *State) evolveDrills(fact events.Fact) {
 	}
 }
 
-// plans returns the clones of each plan that has a record or a clone.
+// plans returns, by the name of each recovery plan, the directories that the plan's drills have cloned. A plan with
+// recorded drills but no clones has an empty entry.
 func (s *State) plans() map[string][]events.DirectoryID {
 	all := map[string][]events.DirectoryID{}
 	for plan := range s.Drills {
@@ -59,7 +61,7 @@ func (s *State) DrillList(now events.Instant) (all []api.PlanDrills) {
 	plans := s.plans()
 	for _, plan := range slices.Sorted(maps.Keys(plans)) {
 		r := s.Drills[plan]
-		if now > r.Deadline {
+		if now > r.Deadline { // a drill that is still running after its deadline counts as failed
 			r = giveUp(r, now)
 		}
 		p := api.PlanDrills{
@@ -69,7 +71,7 @@ func (s *State) DrillList(now events.Instant) (all []api.PlanDrills) {
 		if r.Last != nil {
 			p.AgeSeconds = max(0, now.Sub(r.Ended).Seconds())
 		}
-		if r.Deadline != 0 {
+		if r.Deadline != 0 { // only a running drill has a deadline
 			p.RunningSince = r.At
 		}
 		for _, id := range plans[plan] {
@@ -81,7 +83,8 @@ func (s *State) DrillList(now events.Instant) (all []api.PlanDrills) {
 	return all
 }
 
-// giveUp counts the running drill of a record as failed, if there is one.
+// giveUp returns a recovery plan's record with the running drill marked as failed, because that drill never reported a
+// result. If no drill is running (Deadline is zero), the record is returned unchanged.
 func giveUp(r events.DrillRecorded, now events.Instant) events.DrillRecorded {
 	if r.Deadline != 0 {
 		r.Last = &events.DrillResult{Detail: "it began at " + r.At.Time().UTC().Format(time.RFC3339) + " and never reported a result"}
@@ -99,7 +102,8 @@ func (s *State) CheckDrillSupport() error {
 	return nil
 }
 
-// checkPlan returns an error unless the site can keep something for a plan.
+// checkPlan returns an error if the site cannot store drill results or clones for a recovery plan: the plan's name is
+// invalid, the site knows too many plans, or a node runs a release without drills.
 func (s *State) checkPlan(plan string) error {
 	if err := events.CheckName(plan); err != nil {
 		return fault.New(fault.Usage, "plan: %w", err)
@@ -111,7 +115,8 @@ func (s *State) checkPlan(plan string) error {
 	return s.CheckDrillSupport()
 }
 
-// BeginDrill returns the fact that announces a drill.
+// BeginDrill returns the fact that records the start of a recovery plan's drill, with the drill's deadline. If the
+// plan's previous drill never reported a result, the fact records that drill as failed.
 func (s *State) BeginDrill(r api.DrillBeginRequest, now events.Instant) (events.Fact, error) {
 	if err := s.checkPlan(r.Plan); err != nil {
 		return nil, err
@@ -119,7 +124,8 @@ func (s *State) BeginDrill(r api.DrillBeginRequest, now events.Instant) (events.
 	if r.Limit < 0 || max(r.Limit, r.OverdueAfter) > api.SettingMax {
 		return nil, fault.New(fault.Usage, "a drill's time limit, and the age at which it is overdue, are between 0 and a year")
 	}
-	f := giveUp(s.Drills[r.Plan], now) // or else drills that are all killed would seem to run forever
+	// Without this, a plan whose drills are all killed would always seem to have one running, and never to fail.
+	f := giveUp(s.Drills[r.Plan], now)
 	f.Plan = r.Plan
 	f.At = now
 	f.OverdueAfter = cmp.Or(r.OverdueAfter, f.OverdueAfter, api.DefaultDrillOverdueAfter)
@@ -151,7 +157,8 @@ func (s *State) EndDrill(r api.DrillEndRequest, now events.Instant) (events.Fact
 	return &f, nil
 }
 
-// plainLine makes a short line of a sender's text. It has no backquotes, in which messages offer commands to paste.
+// plainLine turns text from a client into one short, printable line. It replaces backquotes, because Tidemark's
+// messages use them to mark commands that the operator may paste.
 func plainLine(text string) string {
 	words := strings.FieldsFunc(strings.ReplaceAll(text, "`", "'"), func(r rune) bool { return r == ' ' || !strconv.IsPrint(r) })
 	text = strings.Join(words, " ")
@@ -169,8 +176,9 @@ func (s *State) ForgetDrills(plan string, now events.Instant) events.Fact {
 	return &events.DrillForgotten{Plan: plan, At: now}
 }
 
-// CloneForDrill returns the fact that creates a plan's clone with an id. Its name has a part of the id, because
-// gateways remember directories by name, also those of other sites. It gets no standbys, each of which would be a full copy.
+// CloneForDrill returns the fact that creates a clone of a directory for the drill of a recovery plan. id is the
+// clone's ID. The clone's name includes a part of the ID to make the name unique, because gateways remember directories
+// by name, even those of other sites. The clone gets no standbys, because each standby would be a full copy.
 func (s *State) CloneForDrill(r api.DrillCloneRequest, id events.DirectoryID, now events.Instant) (*events.DirectoryCreated, error) {
 	source, err := s.drillSource(r)
 	if err != nil {

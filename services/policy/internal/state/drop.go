@@ -20,8 +20,9 @@ const (
 	tokenRetention = 30 * 24 * time.Hour
 )
 
-// Drop removes what no longer exists from the snapshot. That depends on other streams, so site is the state of all of
-// them, and at least as new as the last message added. The directories in pinned stay.
+// Drop removes from the snapshot what is no longer needed: long-expired tokens, removed directories, departed nodes and
+// superseded hosts. What is needed depends on the other streams too. So site must be the state folded from all streams,
+// and must include the last message that was added to c. The removed directories in pinned are not dropped.
 func (c *Compaction) Drop(site *State, pinned map[events.DirectoryID]bool, now events.Instant) {
 	switch c.stream {
 	case events.StreamPools:
@@ -33,7 +34,8 @@ func (c *Compaction) Drop(site *State, pinned map[events.DirectoryID]bool, now e
 	case events.StreamInstances:
 		maps.DeleteFunc(c.joins, func(k Key, _ []uint64) bool { return site.hasDeparted(k.Node, now) })
 	case events.StreamNotifications:
-		// DIRECTORIES drops a directory first, and its floor takes the tag from here.
+		// A directory's record goes only after a snapshot of DIRECTORIES has dropped the directory. That snapshot needs the
+		// record, to preserve the directory's highest tag.
 		maps.DeleteFunc(c.state.Assignments, func(id events.DirectoryID, _ *Assignments) bool { return !site.knows(id) })
 		for id, a := range c.state.Assignments {
 			v := newView(site, id, now, "")
@@ -48,8 +50,12 @@ func (c *Compaction) Drop(site *State, pinned map[events.DirectoryID]bool, now e
 	}
 }
 
-// dropForgotten drops all but the latest of the removed directories, where nothing is left to do, and raises the floor
-// above them.
+// dropForgotten drops forgotten directories (those whose removal is complete) from the snapshot. It keeps the most
+// recently forgotten directories, those in pinned, those with a very high tag, and those that a node has yet to clean
+// up. site is the state folded from all streams.
+//
+// The snapshot's floor is raised to the highest epoch and tag of the dropped directories. Later directories and
+// promotions start above the floor, so no epoch or tag is used twice.
 func (c *Compaction) dropForgotten(site *State, pinned map[events.DirectoryID]bool) {
 	s := c.state
 	order := map[events.DirectoryID]uint64{} // of the fact that forgot each directory
@@ -91,8 +97,10 @@ func (v *view) awaitsCleanup() bool {
 	return busy(&v.owner) || v.owner.retriesElsewhere() || slices.ContainsFunc(v.copySeats(), busy)
 }
 
-// dropHosts drops the hosts that are gone and fenced, and that a later incarnation of their instance has followed. Each
-// start leaves one. seat is the same seat in the site's state.
+// dropHosts removes obsolete hosts from a seat's list, to which each restart of a service adds one host. A host is
+// obsolete if it is gone and fenced, has no unanswered request, and a later run of the same service at the same node
+// has acquired the seat. seat is the same seat in the state folded from all streams, which knows the fences and the
+// running services.
 func (o *Occupancy) dropHosts(seat *seatView) {
 	newest := map[Key]uint64{}
 	for occupant, h := range o.Hosts {
@@ -113,8 +121,8 @@ func (o *Occupancy) dropHosts(seat *seatView) {
 	})
 }
 
-// hasDeparted reports whether a node is retired, has no seats, and has been gone for so long that peers no longer get
-// its address.
+// hasDeparted reports whether a node has left the site completely. The node must be retired and have no seats. It must
+// also have been down for so long that its address is no longer among those that this site gives to its peers.
 func (s *State) hasDeparted(node string, now events.Instant) bool {
 	if !s.Retired[node] || s.nodeAlive(node) {
 		return false

@@ -9,8 +9,9 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// HasEnded reports whether a directory is a replica whose primary has removed it. A promotion leaves the setting alone,
-// because it may be refused.
+// HasEnded reports whether a directory is a replica whose primary has removed the directory. The role is checked too,
+// because a promotion does not clear the recorded end: the promotion may be refused, and the replica has then still
+// ended.
 func (d *Directory) HasEnded() bool {
 	return d.Settings.Ended.Site != "" && d.Intent.Role == events.Slave
 }
@@ -38,21 +39,24 @@ func (s *State) Ended(name events.DirectoryName) *Directory {
 	return nil
 }
 
-// WasFreed reports whether the last directory of a name was an ended replica, which is gone or being removed.
+// WasFreed reports whether the last directory with a name was an ended replica (one whose primary had removed the
+// directory), and has been or is being removed here too.
 func (s *State) WasFreed(name events.DirectoryName) bool {
 	if d := s.Directories[s.Names[name]]; d != nil {
 		return d.Removing && d.Removal.Ended != nil
 	}
 	for _, d := range s.Forgotten {
-		if d.Name == name && d.Removal.Ended != nil && d.Mapping.epoch() == s.Epochs[name] { // the last one has the name's epoch
+		// Epochs has the highest epoch that was used under the name, which identifies the name's last directory.
+		if d.Name == name && d.Removal.Ended != nil && d.Mapping.epoch() == s.Epochs[name] {
 			return true
 		}
 	}
 	return false
 }
 
-// applyRemoval begins a removal. If the directory is a replica in a followed tree and has not ended, its name is excluded
-// from the tree, which would otherwise add the replica again.
+// applyRemoval marks a directory as being removed. If the directory is a replica in a followed tree (a path below which
+// the site mirrors all of its peers' directories), its name is excluded from the tree. Otherwise the tree would add the
+// replica again. No exclusion is needed if the replica has ended, that is, if its primary has removed the directory.
 func (s *State) applyRemoval(d *Directory, f *events.DirectoryRemoved) {
 	d.Removing = true
 	d.IfEmpty = f.IfEmpty
@@ -93,8 +97,9 @@ func (s *State) Exclusions() (all []string) {
 	return all
 }
 
-// endOf returns what this site can tell a peer about the end of a directory, or nil. The removal of a replica says
-// nothing about its primary.
+// endOf returns which site removed a directory as its primary, and when, as far as this site knows. It returns nil if
+// no such removal is known. Removing a replica here says nothing about the primary, so it gives a result only if the
+// replica had already recorded the primary's removal.
 func (s *State) endOf(d *Directory) *events.DirectoryEnd {
 	switch {
 	case d.Removing && d.Intent.Role == events.Master:
@@ -105,8 +110,9 @@ func (s *State) endOf(d *Directory) *events.DirectoryEnd {
 	return d.End()
 }
 
-// identityOf is [State.HistoryOf] for a directory that may be forgotten. A replica that has never had a source gets its
-// own ID, which no other copy has.
+// identityOf returns the ID of a directory's history, which all copies of the directory share at all sites. Unlike
+// [State.HistoryOf], it also works for a directory whose removal is complete. For a replica that has never had a
+// source, it returns the replica's own ID, which matches no other copy.
 func (s *State) identityOf(d *Directory) string {
 	return cmp.Or(d.History, s.Measures[d.ID].History, string(d.ID))
 }
@@ -117,7 +123,9 @@ func (s *State) isRevived(d *Directory) bool {
 	return current != nil && s.endOf(current) == nil && s.identityOf(current) == s.identityOf(d)
 }
 
-// RemovedHistories returns the sorted histories that had a name, and that their primaries have removed or are removing.
+// RemovedHistories returns the sorted history IDs of the directories that had a name here, and that their primaries
+// have removed or are removing. A history ID identifies a directory across all sites. A history is left out if it is in
+// use under that name again.
 func (s *State) RemovedHistories(name events.DirectoryName) (all []string) {
 	add := func(d *Directory) {
 		if d == nil || d.Name != name {
@@ -149,7 +157,10 @@ func (d *Directory) under(name events.DirectoryName) *Directory {
 	return &former
 }
 
-// RemovedAmong answers [api.SharedFilter].Removed. A primary's removal counts once it can no longer be refused.
+// RemovedAmong answers a peer that asks which of the histories in f.Removed (IDs that identify directories across
+// sites) have been removed by their primaries. It returns an entry, with the site and time of the removal, for each
+// such directory of the pool. A removal of this site's own primary counts only once it is complete, because it can be
+// refused until then. A directory that is in use again is left out, unless f.Revived is set.
 func (s *State) RemovedAmong(f api.SharedFilter) []api.SharedDirectory {
 	all := []api.SharedDirectory{}
 	add := func(d *Directory) {
@@ -180,8 +191,9 @@ func (s *State) RemovedAmong(f api.SharedFilter) []api.SharedDirectory {
 	return all
 }
 
-// withoutRemoved leaves out the replicas that peers still have of removed directories, because they have not heard of
-// the removal yet, or run an earlier release.
+// withoutRemoved returns o, the peers' directories of one name, without the replicas of directories that their
+// primaries are known to have removed. A peer still lists such a replica if it has not heard of the removal yet, or
+// runs an earlier release. If the name had such a removal, replicas of unknown history are left out too.
 func (s *State) withoutRemoved(o Offer) Offer {
 	if removed := s.RemovedHistories(o.Name); len(removed) > 0 {
 		o.Copies = slices.DeleteFunc(slices.Clone(o.Copies), func(c OfferedCopy) bool {
@@ -203,8 +215,10 @@ func (s *State) CheckEndSupport() error {
 	return nil
 }
 
-// EndForRemoval returns the end that a directory's removal records, or nil. A node of an earlier release excludes the
-// name from its tree at any removal. While the site has such a node, no end is recorded, so that all nodes do the same.
+// EndForRemoval returns the value for the field Ended of the fact that removes d: the record of the primary's earlier
+// removal of the directory, or nil. With that field set, the name is not excluded from a tree that the site follows as
+// a whole. A node of an earlier release ignores the field and always excludes the name. While the site has such a node,
+// the result is nil, so that all nodes do the same.
 func (s *State) EndForRemoval(d *Directory) *events.DirectoryEnd {
 	if s.CheckEndSupport() != nil {
 		return nil
@@ -212,9 +226,10 @@ func (s *State) EndForRemoval(d *Directory) *events.DirectoryEnd {
 	return d.End()
 }
 
-// whyNameIsBlocked says why an ended replica that an operator keeps cannot be renamed, to leave its name in a followed
-// tree to a new directory. It returns "" if nothing prevents that, and for any other ended replica, which has a warning
-// anyway.
+// whyNameIsBlocked explains why d prevents a peer's new directory of the same name from being mirrored, or returns "".
+// This happens if d is an ended replica (its primary has removed the directory) that an operator chose to keep, lies in
+// a tree that the site follows as a whole, and cannot be renamed. An ended replica that is not kept gets no
+// explanation, because it raises a warning anyway.
 func (s *State) whyNameIsBlocked(d *Directory) string {
 	if !d.HasEnded() || !d.Settings.Ended.Kept {
 		return ""
@@ -229,7 +244,8 @@ func (s *State) whyNameIsBlocked(d *Directory) string {
 	return ""
 }
 
-// Rename returns the fact with which an ended replica leaves its name to a new directory.
+// Rename returns the fact that renames an ended replica (one whose primary has removed the directory), so that a new
+// directory can have the old name.
 func (s *State) Rename(d *Directory, now events.Instant) (events.Fact, error) {
 	to, err := CheckName(events.DirectoryName{Pool: d.Name.Pool, Path: events.EndedPath(d.Name.Path, d.ID)})
 	if err != nil {

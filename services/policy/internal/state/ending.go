@@ -29,8 +29,9 @@ func (o Orphan) Primaries() []OfferedCopy {
 	})
 }
 
-// isRevived reports whether a peer's primary continues the orphan's copy: its claims include the copy's last tag, and a
-// later promotion. A higher tag alone proves nothing, because a replaced primary claims one at each start.
+// isRevived reports whether a peer has brought the orphan's removed directory back, so that the local copy can follow
+// again. The tags of that peer's primary must include the local copy's last tag, and a later tag that was claimed by a
+// promotion. A higher tag alone proves nothing, because even a replaced primary claims a new tag at each start.
 func (o Orphan) isRevived() bool {
 	if o.Host.Contents == nil { // no host has the copy open
 		return false
@@ -55,7 +56,8 @@ func (o Offer) hasPrimary(histories ...string) bool {
 // mayEnd reports whether a directory is a replica that nothing else is removing.
 func (d *Directory) mayEnd() bool { return d.Intent.Role == events.Slave && !d.Removing && !d.IsKept() }
 
-// PoolsWithReplicas returns the sorted pools in which a replica could end.
+// PoolsWithReplicas returns the sorted names of the mirrored pools that contain a replica that has not been removed
+// here. Only in these pools can a primary's removal of its directory end a replica.
 func (s *State) PoolsWithReplicas() (pools []string) {
 	for _, d := range s.Directories {
 		p := s.Pools[d.Name.Pool]
@@ -68,7 +70,8 @@ func (s *State) PoolsWithReplicas() (pools []string) {
 	return pools
 }
 
-// Orphans returns the orphans of a pool, given the result of [OffersOf].
+// Orphans returns the replicas of a pool that have ended (their primary has removed the directory), or for which no
+// peer lists a primary. offers are the peers' directories, grouped and sorted by name as [OffersOf] returns them.
 func (s *State) Orphans(pool string, offers []Offer) (all []Orphan) {
 	byPath := func(o Offer, path string) int { return strings.Compare(o.Name.Path, path) }
 	for id, d := range s.Directories {
@@ -88,7 +91,10 @@ func (s *State) Orphans(pool string, offers []Offer) (all []Orphan) {
 	return all
 }
 
-// DecideEnd returns the next step of an orphan, or nil: it follows again, is freed, ends, or is renamed.
+// DecideEnd returns the next fact for a replica whose directory was removed at its primary, or nil if nothing is due.
+// listings are the peers' latest replies to a request for their directories. The fact does one of four things. It lets
+// the replica follow again, if a peer has brought the directory back. It removes a replica that is empty. It marks the
+// replica as ended. Or it renames an ended replica, to free the name for a peer's new directory.
 func (s *State) DecideEnd(o Orphan, listings []*Listing, now events.Instant) (events.Fact, error) {
 	d := s.Directories[o.ID]
 	if d == nil || !d.mayEnd() || o.End == nil {
@@ -100,8 +106,8 @@ func (s *State) DecideEnd(o Orphan, listings []*Listing, now events.Instant) (ev
 
 	switch {
 	case d.HasEnded() && d.Settings.Ended.Kept && len(o.Primaries()) > 0:
-		// A kept copy does not follow again, and raises no warning. So it is renamed below, as for a new directory.
-		// Otherwise the peer's directory would have no replica here.
+		// A peer is the directory's primary again, but the operator chose to keep this copy. Such a copy never follows
+		// again, and raises no warning. So it is renamed below, or the peer's directory would silently have no replica here.
 	case d.HasEnded() && o.isRevived():
 		return d.WithEnd(events.DirectoryEnd{}, now), nil
 	case o.Offer.hasPrimary(o.History):
@@ -121,7 +127,9 @@ func (s *State) DecideEnd(o Orphan, listings []*Listing, now events.Instant) (ev
 	return nil, nil
 }
 
-// primaryMayLive reports whether the removal may be that of a former primary, while the present one does not answer.
+// primaryMayLive reports whether the orphan may still have a primary, although the site o.End.Site has removed the
+// directory. That site may have been only a former primary, while the present primary is a peer that did not answer.
+// listings has each peer's reply or error.
 func (s *State) primaryMayLive(o Orphan, listings []*Listing) bool {
 	switch primary := cmp.Or(o.Host.Primary, o.Host.LastPrimary); primary {
 	case o.End.Site: // the primary itself has removed it
@@ -139,13 +147,15 @@ func (o Orphan) isApplying(settings Settings) bool {
 	return o.Host.Ending && o.Host.Applied.Position < o.Host.Position.Position && !heldBack
 }
 
-// mayFree reports whether a replica that its host found empty may be removed. The site must have nothing of the directory
-// that the host cannot see, such as a retained past, a soft master's log or an old copy.
+// mayFree reports whether a replica whose directory was removed at its primary, and that its host found empty, may be
+// removed automatically. The site must have no data of the directory that the host cannot see, such as a vault, a soft
+// master's undelivered writes or an old copy at another node. A replica that an operator chose to keep, or from which a
+// clone has yet to be built, stays too.
 func (s *State) mayFree(d *Directory, now events.Instant) bool {
 	if d.HasEnded() && d.Settings.Retain < 0 { // an operator has turned retention off, and may run further commands on it
 		return false
 	}
-	if s.CheckEndSupport() != nil { // an earlier release would take the removal for an exclusion
+	if s.CheckEndSupport() != nil { // an earlier release would also exclude the name from future mirroring
 		return false
 	}
 	if d.Settings.Ended.Kept || d.Settings.Retain > 0 || len(d.SoftMasters) > 0 {

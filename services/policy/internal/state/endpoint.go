@@ -10,9 +10,10 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// Endpoint returns how other hosts reach the site, given how they reach one node. If any node of a cluster has a
-// certificate of the site's authority, the result has that authority and only the TLS addresses, because a client that
-// is given an authority insists on TLS.
+// Endpoint returns the addresses and security settings with which other machines connect to the whole site. own has the
+// same information for the one node that is named. If any node of a cluster has a certificate from the site's
+// certificate authority, the result names that authority. The result then lists only the TLS addresses, because a
+// client that is given an authority insists on TLS.
 func (s *State) Endpoint(node string, own api.Endpoint, at events.Instant) api.Endpoint {
 	all := api.Endpoint{URL: s.SiteAddress(own.URL, at), Auth: own.Auth, Authority: own.Authority}
 	listed := peers.Addresses(all.URL)

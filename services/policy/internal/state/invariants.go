@@ -6,8 +6,9 @@ import (
 	"tidemark/events"
 )
 
-// CheckDecided returns an error if a fact that [Decide] has derived from the state would give a seat or a node's folder
-// two hosts, or reuse an epoch. The order of the tables' rows rules that out, whatever the streams contain.
+// CheckDecided is a safety check of a fact that [Decide] has returned. It returns an error if the fact would reuse an
+// epoch, give a seat two hosts, or let two seats use one node's files of a directory. The order of Decide's rules
+// excludes all of that, whatever the streams contain, so an error means a bug.
 func (s *State) CheckDecided(fact events.Fact) error {
 	switch f := fact.(type) {
 	case *events.AcquireRequested:

@@ -10,8 +10,9 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// IsKept reports whether a replica was removed while it may have been the only copy. It keeps its name, seats, files and
-// journal, and is paused. Commands and peers do not see it.
+// IsKept reports whether a directory is a replica that an operator has removed, but whose data is kept because it may
+// have been the only copy. Such a replica keeps its name, seats, files and journal, and is paused. Commands and peers
+// do not see it.
 func (d *Directory) IsKept() bool {
 	// A release that ignores the setting Removed may have promoted the replica, so the role is checked too.
 	paused := d.Settings.Removed && d.Settings.Paused
@@ -38,7 +39,8 @@ func (s *State) KeptList(pool string, now events.Instant) []api.Directory {
 	return out
 }
 
-// Keep returns the fact that removes a replica and keeps its copy, or that brings it back.
+// Keep returns the fact that hides and pauses a replica without deleting its copy, if removed is true. If removed is
+// false, the fact brings such a replica back.
 func (d *Directory) Keep(removed bool, now events.Instant) events.Fact {
 	settings := d.Settings
 	settings.Removed = removed
@@ -51,8 +53,9 @@ func KeptText(name events.DirectoryName) string {
 	return fmt.Sprintf("the replica was removed here, and its copy is kept: %s", hints.Kept(name))
 }
 
-// PrimaryMayBeLost reports whether no peer serves a directory as its primary, although a peer is its primary, or did not
-// answer and so may be.
+// PrimaryMayBeLost reports whether a directory's primary may have been lost, given each peer's account of the
+// directory. That is so if no peer is serving the directory for writes, although some peer is the primary, or did not
+// answer and so may be the primary.
 func PrimaryMayBeLost(copies []api.PeerCopy) bool {
 	serves := func(p api.PeerCopy) bool { return p.TakesWrites() && !p.Unserved }
 	mayBePrimary := func(p api.PeerCopy) bool { return p.IsPrimary() || (p.Error != "" && p.Role == "") }

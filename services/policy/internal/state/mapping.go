@@ -133,8 +133,9 @@ func (s *State) evolveMapping(fact events.Fact) {
 	}
 }
 
-// remapped returns the seat after a mapping. A seat that stays at its node keeps Replaces and Failed, and keeps Since
-// unless it was fenced.
+// remapped returns the seat as it is after f has assigned it a node, a role and a new epoch. If the node stays the
+// same, the seat remembers which copy it replaces and whether it has failed as the owner. The node's earlier reports on
+// its copy also stay valid (Since), unless the seat was fenced.
 func (s Seat) remapped(f *events.DirectoryMapped) Seat {
 	next := Seat{Node: f.Node, Role: f.Role, Epoch: f.Epoch, At: f.At, Since: f.Epoch, Replaces: f.Replaces, Fenced: s.Fenced, Copy: s.Copy}
 	if s.wanted() && s.Node == f.Node {
@@ -150,7 +151,9 @@ func (s Seat) remapped(f *events.DirectoryMapped) Seat {
 	return next
 }
 
-// mapOwner applies a mapping if its epoch is newer. It vacates a standby's seat at the owner's new node.
+// mapOwner moves the owner's seat of d to the node, role and epoch in f, and updates the nodes' loads. It ignores f
+// unless the epoch is new. If the new owner's node had a standby's seat, that seat is given up. In a take-over, the old
+// owner's node becomes a standby.
 func (s *State) mapOwner(d *Directory, f *events.DirectoryMapped) {
 	if f.Epoch <= d.Mapping.epoch() {
 		return
@@ -182,7 +185,8 @@ func (s *State) recordMapped(d *Directory) {
 	s.Mapped[k][d.ID] = true
 }
 
-// formerOwnerSeat returns the standby's seat that the previous owner's node gets in a take-over.
+// formerOwnerSeat returns the standby's seat that the previous owner's node gets when f gives the owner's seat to
+// another node. It returns false if f is not such a take-over.
 func (m Mapping) formerOwnerSeat(f *events.DirectoryMapped) (Seat, bool) {
 	from := m.Owner
 	if f.TakeOver == nil {
@@ -192,14 +196,16 @@ func (m Mapping) formerOwnerSeat(f *events.DirectoryMapped) (Seat, bool) {
 	if !hadOwner || from.Node == f.Node {
 		return Seat{}, false
 	}
-	// passTo has skipped an epoch for this seat.
+	// A take-over skips one epoch (see passTo), and this seat gets the skipped epoch.
 	return Seat{
 		Node: from.Node, Role: events.Master, Epoch: f.Epoch - 1, At: f.At, Since: f.Epoch - 1,
 		Failed: f.TakeOver.Why == events.OwnerFaulty, Fenced: m.copyAt(from.Node).Fenced, Copy: true,
 	}, true
 }
 
-// countFault updates Faults for a take-over. The count restarts if the replaced owner had served for long.
+// countFault updates Faults, the number of consecutive owners that were replaced as faulty, for the take-over f. A
+// take-over for another reason clears the count. The count restarts at 1 if the faulty owner had served for a long
+// time.
 func (m *Mapping) countFault(f *events.DirectoryMapped) {
 	switch {
 	case f.TakeOver.Why != events.OwnerFaulty:
@@ -220,7 +226,8 @@ func (s *State) unmap(d *Directory) {
 	}
 }
 
-// mapCopy applies a mapping if its epoch is newer and its node is not the owner's.
+// mapCopy gives the node in f a standby's seat of d, or changes the role and epoch of that seat, and updates the nodes'
+// loads. It ignores f if the epoch is not new, or if the node is the owner's.
 func (s *State) mapCopy(d *Directory, f *events.CopyMapped) {
 	if f.Epoch <= d.Mapping.epoch() || f.Node == "" || f.Node == d.Mapping.Owner.Node {
 		return

@@ -56,7 +56,9 @@ type clusterView struct {
 	wake events.Instant
 }
 
-// newClusterView builds the members from the directory's seats, and decides which of them are faulty or leaving.
+// newClusterView returns a view of a directory as a set of copies. The view has one member for each node with a seat.
+// It determines which members are faulty, and which are leaving, that is, due to be dropped once there are enough other
+// copies.
 func newClusterView(v *view) *clusterView {
 	c := &clusterView{v: v, want: v.d.Cluster.OrSingle()}
 	if len(v.s.Retired) > 0 {
@@ -85,8 +87,10 @@ func newClusterView(v *view) *clusterView {
 	return c
 }
 
-// spareFailing makes the members on failing disks faulty, the owner first, as far as the directory can do without them:
-// the others must have a quorum, and one of them a good disk.
+// spareFailing marks the copies on failing disks as faulty, so that they are replaced, as far as the directory can do
+// without them. A master is marked only if the other voters still form a quorum. Nothing is marked unless some voter
+// has a good disk. The owner is considered first. A marked copy is due to be dropped (leaving) once its report is
+// replaceDelay old.
 func (c *clusterView) spareFailing() {
 	failing := filter(c.members, func(m *member) bool { return m.failing })
 	if len(failing) == 0 || !c.hasGoodVoter() {
@@ -110,7 +114,9 @@ func (c *clusterView) hasGoodVoter() bool {
 	return len(filter(c.members, (*member).isVoter, (*member).hasGoodDisk)) > 0
 }
 
-// fitToNodes reduces the wanted copies to the nodes that remain after a forced retirement.
+// fitToNodes reduces the wanted numbers of copies, in c.want, to what the site's nodes can hold. Too few nodes may
+// remain after a node was retired (removed from the site) by force. Slaves are given up first, then the soft slave,
+// then the soft master, and masters last. A soft copy at a retired node is always given up.
 func (c *clusterView) fitToNodes() {
 	nodes := c.v.s.withSeatsOf(c.v.d, c.v.s.ActiveNodes())
 	if len(nodes) <= c.want.Masters || c.v.s.Retired[c.want.SoftMaster] {
@@ -124,7 +130,9 @@ func (c *clusterView) fitToNodes() {
 	c.want.Slaves = max(c.want.Slaves-shortfall, 0)
 }
 
-// memberAt builds the member for a seat, and decides whether it is leaving.
+// memberAt returns the member for a seat: the seat's node, with the role and health of its copy. The member is marked
+// as leaving (due to be dropped) if its copy has been gone or faulty for replaceDelay, if its node is to have a soft
+// copy instead, or if its node is retired.
 func (c *clusterView) memberAt(seat *seatView) *member {
 	s, id := c.v.s, c.v.d.ID
 	m := &member{seat: seat, node: seat.Node, role: seat.Role, position: s.Commits[id][c.v.s.followerName(seat.Node)]}
@@ -133,7 +141,7 @@ func (c *clusterView) memberAt(seat *seatView) *member {
 	}
 	var since events.Instant
 	m.state, m.err, since = c.stateOf(seat)
-	if r := s.Reports[id][seat.Node]; m.isHealthy() && since != 0 { // the report is current
+	if r := s.Reports[id][seat.Node]; m.isHealthy() && since != 0 { // a healthy copy has a time only from a current report
 		m.damaged = r.Damaged
 		m.failing = r.Failing != ""
 	}
@@ -159,7 +167,8 @@ func (c *clusterView) stateOf(seat *seatView) (state api.MemberState, reason str
 		return api.MemberGone, "its " + seat.key().Service + " service does not run", s.Gone[seat.key()]
 	}
 	if f := seat.failure(); f != nil && !f.Release && keepsFailing(f) {
-		// Estimate the first failure from the longest retry delay, so that retries do not restart replaceDelay.
+		// Only the time of the latest failure is known. Estimate the first failure's time from the count and the longest
+		// retry delay. Otherwise each retry would restart the wait (replaceDelay) after which a faulty copy is replaced.
 		return api.MemberFaulty, f.Message, f.At - events.Instant(retryMax)*events.Instant(f.Count-1)
 	}
 	r, reported := s.Reports[id][seat.Node]
@@ -171,7 +180,8 @@ func (c *clusterView) stateOf(seat *seatView) (state api.MemberState, reason str
 		return api.MemberState(r.Condition), r.Error, r.At
 	case seat.Copy:
 		return api.MemberPending, "", 0
-	// An owner reports only after it has seen the cluster configuration. Until then its role and measure decide.
+	// An owner reports its condition only once it knows that the directory has standbys. Until then, a primary counts as
+	// healthy, and so does a replica whose last measurement shows a complete copy.
 	case seat.Role == events.Master || measure.Complete:
 		return api.MemberHealthy, "", 0
 	case measured:
@@ -180,7 +190,9 @@ func (c *clusterView) stateOf(seat *seatView) (state api.MemberState, reason str
 	return api.MemberPending, "", 0
 }
 
-// keepsFailing reports whether failed acquires indicate a faulty node. A lost quorum of the log does not.
+// keepsFailing reports whether a node's failure to acquire a seat shows that the node's copy is faulty. A full disk or
+// corruption shows that at once, and other errors only when they repeat. A lost quorum of the site's NATS servers never
+// counts, because it is not the node's fault.
 func keepsFailing(f *Failure) bool {
 	if f.Code == fault.NoSpace || f.Code == fault.Corrupt {
 		return true
@@ -242,10 +254,13 @@ func (c *clusterView) describe() *api.Cluster {
 	return out
 }
 
-// ResolveQuorum applies the quorum rule to the nodes of a cluster, and stores the result in c.
+// ResolveQuorum determines from the copies in c.Nodes whether a directory's masters have a quorum. It stores the result
+// in c: the outcome and its reason, the flags that say what clients may do, and the agreed position with the node that
+// has it (Focus).
 //
-// Only existing seats count as masters, so adding masters never costs the quorum. A faulty or gone master is hidden
-// from the rule, so a surplus master or one that is being replaced does not raise the quorum.
+// The quorum is a majority of the configured masters, but only masters that already have a seat are counted. So raising
+// the configured number never loses the quorum. A faulty or gone master is passed to [quorum.Resolve] without a role,
+// so a surplus master or a master that is being replaced does not raise the number of votes needed.
 func ResolveQuorum(c *api.Cluster) {
 	nodes := make([]quorum.Node, len(c.Nodes))
 	configured := Cluster{SoftSlave: c.SoftSlave, SoftMaster: c.SoftMaster}
@@ -301,7 +316,8 @@ func ResolveQuorum(c *api.Cluster) {
 	}
 }
 
-// MarkNoQuorum marks a cluster whose log has no quorum: only a soft master is writable, whatever the copies agree on.
+// MarkNoQuorum changes the description of a directory's copies to show that the site's NATS servers have lost their
+// quorum. Only soft copies can then be read or written, whatever the masters agree on.
 func MarkNoQuorum(c *api.Cluster) {
 	c.Outcome = events.OutcomeNoQuorum
 	c.Position = nil
@@ -315,9 +331,10 @@ func (c *clusterView) quorumResult() QuorumResult {
 	return QuorumResult{now.Outcome, now.Reason}
 }
 
-// quorumChange returns the fact that informs the owner of a changed quorum, or nil. OutcomeWait is never published. A
-// single master determines itself whether it can accept writes, so it counts as agreed, and gets a fact only to clear
-// an earlier outcome.
+// quorumChange returns the fact that tells the owner that the quorum outcome of the directory's masters has changed, or
+// nil if there is nothing to tell. The undecided outcome, OutcomeWait, is never published. A directory with a single
+// master counts as agreed, because that master determines by itself whether it can accept writes. Such a directory gets
+// a fact only to clear an earlier outcome.
 func (c *clusterView) quorumChange() events.Fact {
 	if c == nil {
 		return nil
@@ -334,7 +351,8 @@ func (c *clusterView) quorumChange() events.Fact {
 	return &events.QuorumChanged{Directory: d.ID, Pool: d.Name.Pool, Outcome: current.Outcome, Reason: current.Reason, At: c.v.now}
 }
 
-// describePending describes how the seats differ from the configuration.
+// describePending tells an operator how the directory's current copies differ from the configured set, or returns "" if
+// they match.
 func (c *clusterView) describePending() string {
 	configured := c.v.d.Cluster.OrSingle()
 	has := func(role events.Role) int {

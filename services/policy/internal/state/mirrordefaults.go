@@ -22,8 +22,8 @@ func asRequest(at events.DirectoryName, d events.MirrorDefaults) api.MirrorSetti
 	}
 }
 
-// replaceDefaults returns d with some settings replaced. r selects the settings: those for which it has a value. by gives
-// their new values, and a setting that by lacks is cleared.
+// replaceDefaults returns the default mirror settings d with some settings replaced. A setting is replaced if r has any
+// value for it. The new value comes from the last parameter, and a nil value there clears the setting.
 func replaceDefaults(d events.MirrorDefaults, r, by api.MirrorSettings) events.MirrorDefaults {
 	replaceIfSet(&d.Delay, r.Delay, by.Delay)
 	replaceIfSet(&d.TargetRPO, r.TargetRPO, by.TargetRPO)
@@ -40,9 +40,11 @@ func replaceIfSet[T any](setting **T, requested, by *T) {
 	}
 }
 
-// SetMirrorDefaults returns the fact that adds settings to the defaults of a tree of p. The trees within it lose their
-// own values for those settings, as their existing directories do by the same command.
+// SetMirrorDefaults returns the fact that makes the settings in r the defaults for new directories in a tree of the
+// pool p. The tree is r.Path and everything below it. Trees further down lose their own defaults for those settings,
+// just as the same command overwrites those settings in existing directories.
 func (s *State) SetMirrorDefaults(p *Pool, r api.MirrorSettings, now events.Instant) (events.Fact, error) {
+	// A release with the trait Ends also knows mirror defaults.
 	if node := s.nodeLacking(func(t events.Traits) bool { return t.Ends }); node != "" {
 		return nil, fault.New(fault.VersionMismatch, "node %s, or the notifier, runs a release that would add directories without these settings: upgrade every node first", node)
 	}
@@ -97,7 +99,9 @@ func (s *State) MirrorDefaultsList(pool string) (all []api.MirrorSettings, _ err
 	return all, nil
 }
 
-// MirrorDefaultsFor returns the settings that a new directory gets, or nil. source is nil unless it is a clone.
+// MirrorDefaultsFor returns the default mirror settings for a new directory, merged from the defaults of all paths at
+// or above it. It returns nil if there are no defaults, or if the directory is a clone for a drill. source is the
+// origin of a clone, and nil for any other directory.
 func (s *State) MirrorDefaultsFor(name events.DirectoryName, source *events.Source) *events.MirrorDefaults {
 	p := s.Pools[name.Pool]
 	if p == nil || (source != nil && source.Drill) {

@@ -49,7 +49,8 @@ type OfferDecision struct {
 	RemovedHere bool
 }
 
-// ClassifyOffer decides on an offer. It accepts only what `mirror add` would accept.
+// ClassifyOffer decides whether this site should add a replica for o, the directories that its peers have under one
+// name. It adds only what `mirror add` would accept.
 func (s *State) ClassifyOffer(o Offer) OfferDecision {
 	if id, taken := s.Names[o.Name]; taken {
 		return s.classifyTaken(s.Directories[id], o)
@@ -57,7 +58,9 @@ func (s *State) ClassifyOffer(o Offer) OfferDecision {
 	return s.classifyFree(o)
 }
 
-// classifyFree is ClassifyOffer as if no local directory had the name.
+// classifyFree decides whether this site should add a replica for o, the directories that its peers have under one
+// name. It assumes that no local directory has the name. A replica is added only within a followed tree, a path below
+// which an operator wants everything mirrored. If no replica is added, the decision has the reason.
 func (s *State) classifyFree(o Offer) OfferDecision {
 	o = s.withoutRemoved(o)
 	_, tree := s.Trees.Containing(o.Name)
@@ -86,8 +89,8 @@ func (s *State) classifyFree(o Offer) OfferDecision {
 	return chooseAmong(o.Name, have, requireHistory)
 }
 
-// isOrphaned reports whether the peers have only replicas of a directory that this site created and removed, or
-// nothing at all.
+// isOrphaned reports whether all of the peers' directories in o are replicas of a directory that this site created and
+// has since removed. It is also true if o has no directories.
 func (s *State) isOrphaned(o Offer) bool {
 	for _, d := range o.Copies {
 		// The history of a directory that was created here is its ID.
@@ -102,9 +105,12 @@ func (s *State) isOrphaned(o Offer) bool {
 // nameOf returns a peer's name, or its UUID if it is no longer a peer.
 func (p *Pool) nameOf(peer string) string { return cmp.Or(p.Peers[peer].Site, peer) }
 
-// chooseAmong decides, without an operator, which of the peers' directories of one name to follow. If several sites
-// have one, each primary must report its history; a replica that failed to report one is ignored. With requireHistory,
-// every site must report it, even if there is only one.
+// chooseAmong decides, without an operator, which of the peers' directories of one name to follow. They may be
+// unrelated, so they are told apart by their history, an ID that all copies of one directory share.
+//
+// A single directory is followed even if its history is unknown. Among several, each primary must report its history,
+// but a replica that failed to report one is ignored. If requireHistory is set, every directory must report its
+// history, even a single one.
 func chooseAmong(name events.DirectoryName, have []OfferedCopy, requireHistory bool) OfferDecision {
 	if len(have) == 1 && !requireHistory {
 		return OfferDecision{Add: true, History: have[0].History}
@@ -127,7 +133,9 @@ func chooseAmong(name events.DirectoryName, have []OfferedCopy, requireHistory b
 	return OfferDecision{Add: true, History: history}
 }
 
-// classifyTaken is ClassifyOffer for a name that a local directory already uses.
+// classifyTaken decides on o, the directories that peers have under one name, when the local directory d already has
+// that name. No replica is added. The decision says that d already follows, that the peers only have replicas of d, or
+// why d is in the way.
 func (s *State) classifyTaken(d *Directory, o Offer) OfferDecision {
 	switch {
 	case d.Removing:
@@ -149,7 +157,8 @@ func (s *State) classifyTaken(d *Directory, o Offer) OfferDecision {
 	return OfferDecision{Reason: "a directory of this name is primary here", NeedsAction: tree.Followed}
 }
 
-// HistoryOf returns the history of a local directory, or "" if the state does not record it.
+// HistoryOf returns the history of a local directory: the ID that all copies of the directory share at all sites. It
+// returns "" if the directory does not exist, or if its history is not known yet.
 func (s *State) HistoryOf(id events.DirectoryID) string {
 	v := newView(s, id, 0, "")
 	if v == nil || v.owner.forgotten {
@@ -161,8 +170,9 @@ func (s *State) HistoryOf(id events.DirectoryID) string {
 	return string(id) // the journal service names a new directory's history after its ID
 }
 
-// describeOffer describes an offer, with one row for each site that is primary under the name, or a single row if none
-// is. It returns nothing for replicas of this site's own directories.
+// describeOffer returns the rows of `mirror available` for the directories that peers have under one name. There is one
+// row for each peer that is a primary, or a single row if no peer is. It returns nothing if the peers only have
+// replicas of this site's own directory.
 func (s *State) describeOffer(o Offer) []api.AvailableDirectory {
 	decision := s.ClassifyOffer(o)
 	if decision.Own {
@@ -207,8 +217,9 @@ func (s *State) describeOffer(o Offer) []api.AvailableDirectory {
 // differ reports whether two histories are both known and different.
 func differ(a, b string) bool { return a != "" && b != "" && a != b }
 
-// followers returns the sites that, according to the peers, have replicas with the given history. It includes self if
-// followedHere is set.
+// followers returns the sorted names of the sites that, according to the peers, have a replica of the directory with
+// the given history ID. An unknown history, on either side, counts as a match. self, the name of this site, is included
+// if followedHere is set.
 func (o Offer) followers(history string, followedHere bool, self string) []string {
 	sites := []string{}
 	if followedHere {
@@ -238,8 +249,9 @@ func (o Offer) Disputed() bool {
 	return primaries > 1
 }
 
-// OffersOf groups the peers' listings by name. Peers are not trusted, so it drops entries that are invalid for the
-// pool.
+// OffersOf groups the directories that the peers have listed for a pool into offers, one for each name, sorted by path.
+// Peers are not trusted, so it drops directories with an invalid path or ID or of another pool, and clears invalid
+// history IDs and follower names.
 func OffersOf(pool string, listings []*Listing) []Offer {
 	found := map[string]int{} // the index in offers, by path
 	var offers []Offer
@@ -270,7 +282,8 @@ func OffersOf(pool string, listings []*Listing) []Offer {
 	return offers
 }
 
-// Available describes the offers of a pool's peers, the peers that did not reply, and the followed trees.
+// Available builds the reply to `mirror available` for a pool: the directories that the peers have, the peers that did
+// not reply, and the trees of paths that this site follows as a whole.
 func (s *State) Available(pool string, offers []Offer, listings []*Listing) api.Available {
 	out := api.Available{Directories: []api.AvailableDirectory{}, Trees: []api.Tree{}}
 	for _, o := range offers {
@@ -302,8 +315,10 @@ func (v *view) history() string {
 	return cmp.Or(v.d.History, v.s.Measures[v.d.ID].History)
 }
 
-// ChooseHistory picks one of the other sites' directories with a name: that of the site from or, if from is empty, the
-// only one. An empty result means the first directory that the replica finds.
+// ChooseHistory decides which of the other sites' directories of one name a new replica will follow. It returns that
+// directory's history, the ID that all its copies share. If from names a site, that site's directory is chosen.
+// Otherwise all known histories must be the same, or an error asks the operator to choose. An empty result means that
+// the replica follows the first directory that it finds.
 func ChooseHistory(name events.DirectoryName, from string, have []PeerDirectory) (history string, err error) {
 	if from != "" {
 		return historyAtSite(name, from, have)
@@ -328,6 +343,8 @@ func ChooseHistory(name events.DirectoryName, from string, have []PeerDirectory)
 	return known[0].History, nil
 }
 
+// historyAtSite returns the history ID that one site has reported for its directory of a name. It fails if the site is
+// not in have, or could not be queried.
 func historyAtSite(name events.DirectoryName, site string, have []PeerDirectory) (history string, err error) {
 	i := slices.IndexFunc(have, func(n PeerDirectory) bool { return n.Site == site })
 	switch {

@@ -22,7 +22,8 @@ import (
 // departedRetention is how long a site keeps trying to notify a former peer of its removal.
 const departedRetention = 30 * 24 * time.Hour
 
-// addPeer records a peer, and binds the token that it joined with to that peer.
+// addPeer adds a peer to the pool, or updates its record. If the peer is the first to join with its token, the token is
+// bound to that peer and admits no other site afterwards.
 func (p *Pool) addPeer(f *events.PeerAdded) {
 	p.Peers[f.Peer] = *f
 	if f.FollowsOwnSite() {
@@ -35,8 +36,9 @@ func (p *Pool) addPeer(f *events.PeerAdded) {
 	}
 }
 
-// removePeer moves a peer to Departed, with the time of its removal. It stays there until both sites have recorded the
-// removal.
+// removePeer removes a peer from the pool, and voids the token that the peer joined with, so that it cannot rejoin with
+// that token. A peer at another site moves to Departed, with the time of its removal. It stays there until both sites
+// have recorded the removal.
 func (p *Pool) removePeer(f *events.PeerRemoved) {
 	if was, known := p.Peers[f.Peer]; known && !was.SameSite {
 		was.At = f.At
@@ -68,7 +70,8 @@ func (s *State) addPool(f *events.PoolCreated) {
 	s.Pools[f.Pool] = p
 }
 
-// removePool removes a pool and all its peers.
+// removePool removes a pool and all its peers. The former peers that have yet to be told of their removal are
+// remembered in s.Removed.
 func (s *State) removePool(f *events.PoolRemoved) {
 	p := s.Pools[f.Pool]
 	if p == nil {
@@ -112,7 +115,9 @@ func (r Relation) LocalPool(there string) (pool string, ok bool) {
 	return "", false
 }
 
-// Relation returns the relation to a site. A site without an address is never contacted; it connects to this one.
+// Relation collects this site's peerings with the site of the given UUID, across all pools: the current peerings, and
+// the recently removed peerings that the other site has yet to be told about. If the result's Peer has no address, this
+// site never contacts the other site, which connects to this one instead.
 func (s *State) Relation(site string, now events.Instant) (r Relation) {
 	r.Site = site
 	r.RemoteNames = map[string]string{}
@@ -197,7 +202,7 @@ const bandwidthMin = 32000
 
 // CheckBandwidth returns an error if this site cannot keep to a cap for a peer.
 func (s *State) CheckBandwidth(peer events.PeerAdded, rate uint64) error {
-	olderNode := s.nodeLacking(func(t events.Traits) bool { return t.Ends })
+	olderNode := s.nodeLacking(func(t events.Traits) bool { return t.Ends }) // a release with this trait also knows caps
 	switch {
 	case rate == 0: // no cap
 	case rate < bandwidthMin:
@@ -228,7 +233,9 @@ func (s *State) EndedPeers() []api.EndedPeer {
 	return all
 }
 
-// Identity returns the site's identity from the log. The process may have an outdated name or number.
+// Identity returns the site's UUID, name and number as the control streams record them. known is the identity that this
+// process has, whose name or number may be outdated. It is returned only if the streams have no identity with that
+// UUID.
 func (s *State) Identity(known site.Site) SiteIdentity {
 	if s.Site.UUID == known.UUID {
 		return s.Site
@@ -275,7 +282,8 @@ func (p *Pool) peerNamed(pool, site string) (events.PeerAdded, error) {
 	return events.PeerAdded{}, fault.New(fault.NotFound, "the pool %q has no peer %q: it has %s", pool, site, strings.Join(names, ", "))
 }
 
-// SourcePeer returns the UUID of the addressable peer with a site name. An empty name means any peer.
+// SourcePeer returns the UUID of the peer with a site name, or an error unless that peer has an address and so can be
+// followed. For an empty name it returns "", which means any peer. pool is the pool's name, for the error.
 func (p *Pool) SourcePeer(pool, site string) (peer string, err error) {
 	if site == "" {
 		return "", nil
@@ -299,15 +307,17 @@ func HashSecret(text string) []byte {
 	return sum[:]
 }
 
-// CheckPairable returns an error if a pool cannot be paired with a pool of another site. Two sites pair their pools one
-// to one, because journals identify a follower by site and node.
+// CheckPairable returns an error if a local pool cannot be paired with a pool of another site. site is the other site's
+// UUID, and there is the name of its pool. Two sites pair their pools one to one. The reason is that a journal
+// identifies a follower only by site and node, and so could not tell two pools of one site apart.
 func (s *State) CheckPairable(pool, site, there string) error {
 	for _, name := range slices.Sorted(maps.Keys(s.Pools)) {
 		peer, ok := s.Pools[name].Peers[site]
 		if !ok {
 			continue
 		}
-		// The name is omitted for release 0.1.0. The peer makes this check too.
+		// A peer that only receives may have omitted its pool's name, because release 0.1.0 rejects that field. The check
+		// is then left to the peer, which makes it too.
 		nameOmitted := peer.Direction == events.SendOnly && peer.RemotePool == ""
 		samePoolHere := name == pool
 		samePoolThere := peer.PoolThere() == there
@@ -388,7 +398,9 @@ const urlBytesMax = 1024
 // A pool may follow another pool of its own site. The two are ordinary peers, with one fact each, so that limits, lists
 // and removals need no special case. They exchange no hellos, and data flows one way.
 
-// Counterpart returns the other pool's record of a peering within this site.
+// Counterpart applies to a peering between two pools of this site, in which each pool has a record of the other. Given
+// one of the two records, it returns the other. It returns false if the peer is another site, or the other record is
+// missing.
 func (s *State) Counterpart(peer events.PeerAdded) (events.PeerAdded, bool) {
 	if other := s.Pools[peer.RemotePool]; peer.SameSite && other != nil {
 		for _, back := range other.Peers {
@@ -400,8 +412,9 @@ func (s *State) Counterpart(peer events.PeerAdded) (events.PeerAdded, bool) {
 	return events.PeerAdded{}, false
 }
 
-// CheckLocalCopy returns an error if a pool cannot follow another pool of this site. Such a pool can never be used for
-// anything else, so its CopyOf is enough to mark all its replicas as not promotable.
+// CheckLocalCopy returns an error if the first pool cannot become a mirror of the second, another pool of this site.
+// The first pool must have no peers, and no directories except replicas of the second pool's. A mirroring pool is never
+// used for anything else, so its field CopyOf is enough to mark all its replicas as not promotable.
 func (s *State) CheckLocalCopy(pool, of string) error {
 	switch p := s.Pools[pool]; {
 	case p.CopyOf != "" && len(p.Peers) > 0:
@@ -412,8 +425,9 @@ func (s *State) CheckLocalCopy(pool, of string) error {
 	return nil
 }
 
-// hasOnlyCopies reports whether every directory of a pool is a replica of its namesake in the other pool. That is true
-// of a new pool, and after the site has lost its pool records.
+// hasOnlyCopies reports whether every directory of the first pool is a replica of the directory with the same path in
+// the second pool, and has never been a primary here. That is true of a new, empty pool. It is also true of a pool that
+// mirrored the second pool before the site lost its records of pools.
 func (s *State) hasOnlyCopies(pool, of string) bool {
 	for path := range s.PathsIn(pool) {
 		id := s.Names[events.DirectoryName{Pool: pool, Path: path}]
@@ -458,9 +472,9 @@ func (v *view) sharesNodeWithOriginal() bool {
 	return v.d.Mapping.Owner.Node != "" && v.d.Mapping.Owner.Node == v.originalNode()
 }
 
-// checkPromotable refuses to promote a second copy of a directory at this site, even one that arrived through other
-// sites. A tag carries the site number but not the pool, so the two copies would give the same tag to different
-// histories.
+// checkPromotable returns an error if the directory is a second copy of a directory in another pool of this site, even
+// if the copy arrived through other sites. Such a copy must not be promoted. A tag carries the site's number but not
+// the pool, so the two directories could claim the same tag for different writes.
 func (v *view) checkPromotable() error {
 	other, isSecondCopy := v.original()
 	history := v.s.HistoryOf(v.d.ID)
@@ -483,8 +497,9 @@ func (v *view) checkPromotable() error {
 		v.d.Name, other)
 }
 
-// forgottenTag returns the highest tag of the removed directories that may share this one's history. Any with the same
-// path counts, and so does the floor, because an unnecessarily high tag is harmless.
+// forgottenTag returns a tag that a promotion of this directory must exceed, so that it reuses no tag of a removed copy
+// of the same directory. An unnecessarily high tag is harmless. So the result covers every removed directory with the
+// same path, and also the floor, which is the highest tag of the removed directories that the state no longer lists.
 func (v *view) forgottenTag() events.Tag {
 	tag := v.s.Floor.Tag
 	for id, d := range v.s.Forgotten {

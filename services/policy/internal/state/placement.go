@@ -13,8 +13,9 @@ import (
 // DefaultThrottle is how long a replica stays at a node before it may be moved for balance.
 const DefaultThrottle = 300 * time.Second
 
-// Rebalance returns the replicas that should move now, longest-placed first, and the time at which the next one may
-// move (zero if that needs a new fact). The table row "rebalance" decides each actual move.
+// Rebalance returns the replicas that should move to another node now to balance the load, beginning with the replica
+// that has been at its node longest. wake is the time at which a further replica will have been at its node long enough
+// to move, or zero if none is waiting for that. Rebalance only names candidates: [Decide] makes each actual move.
 func (s *State) Rebalance(now events.Instant) (move []events.DirectoryID, wake events.Instant) {
 	candidates := s.moveCandidates(s.Spreads[events.ServiceReplayer])
 	if len(candidates) == 0 {
@@ -36,9 +37,12 @@ func (s *State) Rebalance(now events.Instant) (move []events.DirectoryID, wake e
 	return move, wake
 }
 
-// mayMove reports whether balancing may move a directory. It must be a settled, complete, unpaused replica whose
-// primary is reachable. A master stays with its data. An owner with copies stays too, because it could displace one of
-// them. So does a replica that retains its past, whose points would expire at the old node.
+// mayMove reports whether balancing may move a directory to another node. The directory must be a complete, unpaused
+// replica that its host has acquired, and whose primary is reachable.
+//
+// A primary never moves, because its data is at its node. A replica with standbys stays, because it could displace one
+// of them. A replica that retains its past in a vault stays too, because the retained points would be left to expire at
+// the old node.
 func (v *view) mayMove() bool {
 	staysReplica := v.owner.Role == events.Slave && v.d.Intent.Role == events.Slave && !v.d.Removing
 	if !staysReplica || v.d.Settings.Paused || v.d.Settings.Retain > 0 {
@@ -54,8 +58,9 @@ func (v *view) isSyncing() bool {
 	return known && m.Node == v.d.Mapping.Owner.Node && !m.Complete
 }
 
-// throttleEnd returns when the directory's throttle ends. A mapping more than a throttle in the future is ignored,
-// because the clock must have been set back.
+// throttleEnd returns the time at which the directory will have been at its node for the throttle, the minimum time
+// before balancing may move it. Zero means that it need not wait. That is also the result if its arrival is dated more
+// than one throttle in the future, because the clock must have been set back.
 func (v *view) throttleEnd() events.Instant {
 	if v.s.Placement.Throttle <= 0 || v.owner.At > v.now+events.Instant(v.s.Placement.Throttle) {
 		return 0
@@ -63,7 +68,8 @@ func (v *view) throttleEnd() events.Instant {
 	return v.owner.At + events.Instant(v.s.Placement.Throttle)
 }
 
-// isBetterElsewhere reports whether a replica should leave its live node, for balance or to get away from its original.
+// isBetterElsewhere reports whether a replica should move from its live node to another node. It should if the move
+// improves the balance, or if it mirrors a directory of this site and shares a node with that directory.
 func (v *view) isBetterElsewhere() bool {
 	spread := v.s.Spreads[events.ServiceReplayer]
 	from := spread.share(v.d.Mapping.Owner.Node)
@@ -90,9 +96,9 @@ func (v *view) leastLoadedNode(role events.Role, except string) string {
 	return v.leastLoaded(events.ServiceOf(role), except).Node
 }
 
-// Plan returns a state for deciding on several directories before any of the facts is in the log. With
-// [State.Anticipate], later decisions see the load of earlier mappings. All other data is shared with s and must not be
-// modified.
+// Plan returns a scratch copy of the state, for deciding on several directories before any of the resulting facts is
+// published. The copy has its own record of the nodes' loads, which [State.Anticipate] updates, so that later decisions
+// see the load of earlier ones. All other data is shared with s and must not be modified.
 func (s *State) Plan() *State {
 	plan := *s
 	plan.Pooled = maps.Clone(s.Pooled)
@@ -104,7 +110,9 @@ func (s *State) Plan() *State {
 	return &plan
 }
 
-// Anticipate applies a decision's load to a plan. A plan takes at most one decision for each directory.
+// Anticipate changes the nodes' loads as if a fact that assigns or gives up a seat had been published. s must be a
+// scratch copy from [State.Plan]. The seats themselves do not change, so the copy can take at most one fact for each
+// directory.
 func (s *State) Anticipate(fact events.Fact) {
 	id, _ := DirectoryOf(fact)
 	d := s.Directories[id]
@@ -149,7 +157,8 @@ type Share struct {
 // mappings, instances and weights.
 type Spread []Share
 
-// changeShare changes an instance's share, and drops it if the instance is dead and has no load.
+// changeShare applies change to the record of the load of one service at one node, and creates that record if
+// necessary. The record is dropped if the service is not alive and has no load afterwards.
 func (s *State) changeShare(k Key, change func(*Share)) {
 	p := s.Spreads[k.Service]
 	i, found := slices.BinarySearchFunc(p, k.Node, func(h Share, node string) int { return strings.Compare(h.Node, node) })
@@ -174,8 +183,9 @@ func (p Spread) share(node string) Share {
 	return p[i]
 }
 
-// least returns the share of the least loaded live node, or the zero value. Ties go to the node with fewer directories,
-// then fewer of the same pool, then the first name.
+// least returns the load record of the least loaded live node that is not in except, or the zero value if there is
+// none. Ties go to the node with fewer directories, then to the node with fewer directories of the pool concerned,
+// which ofPool counts, and then to the first name.
 func (p Spread) least(ofPool func(node string) int, except ...string) Share {
 	var best Share
 	for _, h := range p {
@@ -196,9 +206,12 @@ type poolShare struct {
 	Pool string
 }
 
-// leastLoaded returns the share of the best live node for the directory, other than except. A same-site replica goes to
-// its original's node only if there is no other node and it was never mapped elsewhere: restarting the other node must
-// not fill the original's disk.
+// leastLoaded returns the load record of the best live node, other than except, to host the directory in a service. It
+// returns the zero value if there is no such node.
+//
+// A replica of another directory of this site (its original) avoids the original's node. It goes there only if no other
+// node is alive, and if it is unplaced or already there. Otherwise a mere restart of the replica's node would start a
+// second copy on the original's disk, and could fill that disk.
 func (v *view) leastLoaded(service, except string) Share {
 	ofPool := func(node string) int { return v.s.Pooled[poolShare{Key{node, service}, v.d.Name.Pool}] }
 	best := v.s.Spreads[service].least(ofPool, except, v.originalNode())
@@ -238,10 +251,12 @@ func (p Spread) uneven() bool {
 	return most > least+1
 }
 
-// shouldMove reports whether a directory of the given weight should move to the least loaded node. When balancing by
-// count, the source must have a surplus. When balancing by weight, the source must stay heavier than the destination by
-// more than weights can drift without a new measurement. Each move then lowers the sum of the squared loads, so nothing
-// moves back.
+// shouldMove reports whether moving a directory of the given weight between two nodes improves the balance enough. When
+// balancing by count, the source must have more than its even share of directories, and two more than the destination.
+//
+// When balancing by size or write rate, the source must still be heavier than the destination after the move, by a
+// margin. The margin covers the drift of weights between two measurements. Each move then makes the loads more even (it
+// lowers the sum of their squares), so nothing moves back.
 func (p Spread) shouldMove(from, to Share, weight uint64, by events.Balance) bool {
 	if by == events.BalanceCount {
 		return from.Directories >= to.Directories+2 && p.overfull(from.Directories)
@@ -255,8 +270,9 @@ func (p Spread) shouldMove(from, to Share, weight uint64, by events.Balance) boo
 	return from.Weight > to.Weight+2*weight+2*margin
 }
 
-// overfull reports whether a node with this many directories has a surplus. With m directories on n nodes, m mod n
-// nodes have one more than the others, and nodes that already have the extra one keep it.
+// overfull reports whether a node with the given number of directories has more than an even spread allows. With m
+// directories on n live nodes, an even spread gives each node m/n directories, and gives m mod n nodes one extra. A
+// node with one extra directory is overfull only if too many nodes have at least as many.
 func (p Spread) overfull(directories int) bool {
 	nodes := 0
 	total := 0
@@ -279,8 +295,9 @@ func (p Spread) overfull(directories int) bool {
 // marginDivisor sets the minimum gain of a move, as a fraction of the mean weight of a node.
 const marginDivisor = 10
 
-// moveCandidates returns the directories of nodes with more than the mean load, and the replicas that share a node with
-// their original.
+// moveCandidates returns the replicas that balancing should consider, beginning with the replica that has been at its
+// node longest. p has the nodes' loads. The candidates are the replicas at nodes with more than the mean load, and the
+// replicas that mirror a directory of this site and share a node with that directory.
 func (s *State) moveCandidates(p Spread) []*Directory {
 	nodes, weight := p.live()
 	var candidates []*Directory
@@ -315,7 +332,9 @@ func (s *State) addAllLoads(d *Directory, sign int) {
 	}
 }
 
-// addLoad adds (sign 1) or removes (sign -1) a seat's contribution to Spreads, Pooled and Replaced.
+// addLoad adds a seat of d to its node's load if sign is 1, and subtracts the seat if sign is -1. It updates the node's
+// weight and number of directories, the node's count for d's pool, and the count of seats being replaced at the node
+// whose copy this seat replaces. A seat that is vacant has no load.
 func (s *State) addLoad(d *Directory, seat Seat, sign int) {
 	if !seat.wanted() || seat.Node == "" {
 		return
@@ -375,7 +394,9 @@ func (s *State) reweigh(change func()) {
 	}
 }
 
-// applyMeasure records a copy's measurement, and updates the loads.
+// applyMeasure records a node's report on the size, write rate and progress of its copy. The owner's report also sets
+// the directory's weight for balancing, so the directory is subtracted from its nodes' loads first, and added again
+// afterwards.
 func (s *State) applyMeasure(f *events.DirectoryMeasured) {
 	d := s.Directories[f.Directory]
 	if d != nil {

@@ -8,7 +8,8 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// restore replaces the part of the state that belongs to a stream by the fold of a snapshot.
+// restore applies a snapshot of one control stream. It discards the part of the state that came from that stream, and
+// folds the snapshot's facts instead.
 func (s *State) restore(snapshot *events.StreamSnapshot) {
 	former := *s
 	s.clearStream(snapshot.Stream)
@@ -94,7 +95,9 @@ func (d *Directory) restated() *events.DirectoryRestated {
 	return f
 }
 
-// applyRestated applies the record of a directory, and updates what is derived from its mapping.
+// applyRestated applies a snapshot's record of a directory, which replaces the directory's seats and some other fields.
+// It also updates what is derived from the seats: the nodes' loads, the index of owners, and the last epoch of a
+// removed directory's name.
 func (s *State) applyRestated(f *events.DirectoryRestated) {
 	if d := s.Forgotten[f.Directory]; d != nil {
 		d.restate(f)
@@ -111,6 +114,8 @@ func (s *State) applyRestated(f *events.DirectoryRestated) {
 	})
 }
 
+// restate overwrites the directory's seats, and the other fields that a snapshot's record carries, with the values in
+// f.
 func (d *Directory) restate(f *events.DirectoryRestated) {
 	d.Mapping = Mapping{Owner: Seat(f.Owner), Faults: f.Faults}
 	for _, seat := range f.Copies {
@@ -137,7 +142,8 @@ func (a *Assignments) restated(id events.DirectoryID) *events.AssignmentsRestate
 	return f
 }
 
-// restate applies the record of a directory's answered requests. The pending ones stay: the snapshot has them as facts.
+// restate overwrites the results of a directory's answered acquire and release requests with a snapshot's record of
+// them. Unanswered requests are left alone, because the snapshot has them as separate facts.
 func (a *Assignments) restate(f *events.AssignmentsRestated) {
 	a.Tag = f.Tag
 	a.Owned = f.Owned
@@ -152,6 +158,7 @@ func (a *Assignments) restate(f *events.AssignmentsRestated) {
 	}
 }
 
+// record returns the seat's hosts and latest failure in the form that a snapshot stores.
 func (o *Occupancy) record() events.OccupancyRecord {
 	r := events.OccupancyRecord{Failure: o.Failure.record()}
 	for _, h := range o.Hosts {
@@ -163,6 +170,8 @@ func (o *Occupancy) record() events.OccupancyRecord {
 	return r
 }
 
+// restate overwrites the seat's hosts and latest failure with a snapshot's record of them. Unanswered requests are left
+// alone.
 func (o *Occupancy) restate(r events.OccupancyRecord) {
 	if o.Pending == nil {
 		o.Pending = map[string]Request{}

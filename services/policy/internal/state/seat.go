@@ -29,8 +29,9 @@ func (v *seatView) alive(o Occupant) bool {
 // hasPending reports whether a live instance has an unacknowledged request.
 func (v *seatView) hasPending() bool { return v.hasPendingOf(true) || v.hasPendingOf(false) }
 
-// hasPendingOf is hasPending for only releases if release is set, and otherwise for only acquires. A discard does not
-// count, because its recipient does not have the directory open.
+// hasPendingOf reports whether a running service has yet to acknowledge a request for the seat. If release is true,
+// only releases count, and otherwise only acquires. A request to discard an old copy never counts, because its
+// recipient does not have the directory open.
 func (v *seatView) hasPendingOf(release bool) bool {
 	for _, r := range v.occupancy.Pending {
 		if r.Release == release && !r.Discard && v.alive(occupantOf(r.Assignment)) {
@@ -40,7 +41,8 @@ func (v *seatView) hasPendingOf(release bool) bool {
 	return false
 }
 
-// target returns the live incarnation that the seat is mapped to.
+// target returns the incarnation (one run of a node's service) that should host the seat. The bool is false if that
+// service is not running, or the seat is vacant.
 func (v *seatView) target() (Occupant, bool) {
 	k := v.key()
 	i, ok := v.s.Instances[k]
@@ -52,7 +54,8 @@ func (v *seatView) targetAlive() bool {
 	return alive
 }
 
-// host returns the target's record in Hosts, or nil.
+// host returns the record of the host at the seat's assigned node. It returns nil unless the service that runs there
+// now has been asked to acquire the seat and may have the copy open.
 func (v *seatView) host() *Host {
 	target, alive := v.target()
 	if h, ok := v.occupancy.Hosts[target]; ok && alive {
@@ -67,8 +70,8 @@ func (v *seatView) hostAcquired() bool {
 	return h != nil && h.Acquired
 }
 
-// settled reports whether the target has acquired the seat in its current epoch, and no release has been requested
-// since.
+// settled reports whether the seat's assigned node has acquired the seat in the current epoch, and has not been asked
+// to release it since.
 func (v *seatView) settled() bool {
 	h := v.host()
 	if h == nil {
@@ -96,15 +99,16 @@ func (v *seatView) firstHost(counts func(Occupant) bool) *Host {
 
 func (v *seatView) anyHost() *Host { return v.firstHost(func(Occupant) bool { return true }) }
 
-// strayHost returns a live host other than the target: one that was silent while the seat moved. It also returns the
-// target itself if another incarnation or node has received an acquire since, because the target may then be fenced
-// without having noticed.
+// strayHost returns a live host that must release the seat, or nil. Usually that is a host other than the assigned one
+// (the target), which was unreachable while the seat moved. It is the target itself if another host has been asked to
+// acquire the seat since, because the target may then have been fenced without noticing.
 func (v *seatView) strayHost() *Host {
 	target, alive := v.target()
 	return v.firstHost(func(o Occupant) bool { return !alive || o != target || v.occupancy.Hosts[o].Replaced })
 }
 
-// retriesElsewhere reports whether a former target whose acquire failed may still be trying to open the directory.
+// retriesElsewhere reports whether a node that failed to acquire the seat, and is no longer assigned to it, may still
+// be trying to open the directory.
 func (v *seatView) retriesElsewhere() bool {
 	target, _ := v.target()
 	occupant := occupantOf(v.occupancy.Retrying)
@@ -131,7 +135,8 @@ func (v *seatView) occupies(node string) bool {
 	return false
 }
 
-// failure returns the latest failure in the seat's epoch, unless a refusal has already handled it.
+// failure returns the latest failed request of the seat's current epoch, or nil. A failure no longer counts once policy
+// has refused the role change or removal that the request belonged to.
 func (v *seatView) failure() *Failure {
 	f := v.occupancy.Failure
 	if f == nil || f.Assignment.Operation == v.d.Refusal.Operation || f.Assignment.Epoch != v.Epoch {
@@ -140,9 +145,11 @@ func (v *seatView) failure() *Failure {
 	return f
 }
 
-// notBefore returns when a failed request may be repeated, or zero if r has not failed in this epoch. If the failure's
-// timestamp is in the future because of clock skew, the delay counts from the request instead: a wrong clock must not
-// stall a directory for hours.
+// notBefore returns the earliest time at which the request r may be sent again after it has failed. The delay grows
+// with each consecutive failure. Zero means that r may be sent at once.
+//
+// A wrong clock must not stall a directory for hours. So if the failure is dated in the future, the delay counts from
+// the time of the failed request. If that is in the future too, there is no delay.
 func (v *seatView) notBefore(r Request) events.Instant {
 	f := v.failure()
 	if f == nil || !sameTask(f.Request, r) {
@@ -158,10 +165,13 @@ func (v *seatView) notBefore(r Request) events.Instant {
 	return since + events.Instant(wait.Delay(retryFirst, retryMax, f.Count-1))
 }
 
-// mapping returns a mapping to a node in the directory's next epoch.
+// mapping returns the fact that assigns a node and role in the directory's next epoch. That epoch is also higher than
+// any epoch of a removed directory with the same name.
 func (v *seatView) mapping(node string, role events.Role) *events.DirectoryMapped {
 	epoch := max(v.d.Mapping.epoch(), v.s.Epochs[v.d.Name]) + 1
-	if v.d.Mapping.Owner.Epoch == 0 { // a directory of this name may have been dropped
+	// This is the directory's first assignment. The state may no longer list an earlier directory of this name, but Floor
+	// has the highest epoch of all such directories.
+	if v.d.Mapping.Owner.Epoch == 0 {
 		epoch = max(epoch, v.s.Floor.Epoch+1)
 	}
 	return &events.DirectoryMapped{Directory: v.d.ID, Pool: v.d.Name.Pool, Node: node, Role: role, Epoch: epoch, At: v.now}
@@ -202,8 +212,8 @@ func (v *seatView) releaseOf(h *Host) *events.ReleaseRequested {
 
 func (v *seatView) releaseStray() events.Fact { return v.releaseOf(v.strayHost()) }
 
-// lacksFence reports whether a host is gone but the log would still accept its updates. A forgotten directory gets no
-// new host, and so needs no fence.
+// lacksFence reports whether a host is gone but not fenced yet, so that the streams would still accept its updates. A
+// directory whose removal is complete (forgotten) gets no new host, and so needs no fence.
 func (v *seatView) lacksFence(h Host) bool {
 	return !v.forgotten && !v.alive(occupantOf(h.Assignment)) && h.Assignment.Epoch > v.Fenced
 }
@@ -254,8 +264,9 @@ func FenceOf(fact events.Fact) *events.PositionsFenced {
 	return nil
 }
 
-// mustMapAgain reports whether the seat's epoch is fenced and its node runs a new incarnation. The node keeps the seat,
-// because it has the copy, but needs a new epoch. So does the seat of a renamed directory.
+// mustMapAgain reports whether the seat must be assigned to its current node again, in a new epoch. That is so if the
+// seat's epoch was fenced and the node's service has restarted since, or if the directory was renamed in that epoch.
+// The node keeps the seat because it has the copy.
 func (v *seatView) mustMapAgain() bool {
 	return v.targetAlive() && v.Epoch <= max(v.Fenced, v.d.RenamedAfter) && !v.forgotten
 }

@@ -44,7 +44,7 @@ func (s Settings) Fact(d *Directory, now events.Instant) events.Fact {
 
 // With returns the settings with the requested changes.
 func (s Settings) With(r api.MirrorSettings) Settings {
-	s.Removed = false // only a directory that commands see is configured
+	s.Removed = false // commands cannot find a removed replica, so a directory that is being configured is not removed
 	override(&s.Delay, r.Delay)
 	override(&s.TargetRPO, r.TargetRPO)
 	override(&s.SyncRate, r.Limit)
@@ -52,7 +52,7 @@ func (s Settings) With(r api.MirrorSettings) Settings {
 	override(&s.AutoResync, r.AutoResync)
 	override(&s.KeepRemoved, r.KeepRemoved)
 	if r.Retain != nil {
-		s.Retain = cmp.Or(*r.Retain, -1) // a request for zero turns retention off
+		s.Retain = cmp.Or(*r.Retain, -1) // a request for zero turns retention off, which is stored as a negative value
 	}
 	return s
 }
@@ -100,7 +100,9 @@ func (p *Pool) JournalWith(s events.JournalSettings, r api.JournalSetRequest) (e
 	return s, nil
 }
 
-// SynchronousWith returns the synchronous mode of a directory of the pool after the requested change.
+// SynchronousWith returns the synchronous mode that d, a directory of the pool, has after the request r. An empty mode
+// means that d is not synchronous. Any other mode says what flushes do while no other site can confirm them, and the
+// default is to wait. Turning the mode on fails if the pool has no peer that could confirm flushes.
 func (p *Pool) SynchronousWith(d *Directory, r api.JournalSetRequest) (events.WhenAway, error) {
 	was := d.Journal.Synchronous
 	switch {

@@ -43,9 +43,9 @@ type State struct {
 	Forgotten map[events.DirectoryID]*Directory
 	// Epochs are the last epochs of forgotten directories, by name. A new directory of that name continues from there.
 	Epochs map[events.DirectoryName]uint64
-	// Renamed are the directories that have left each name to a new one.
+	// Renamed are the ended replicas that were renamed to make room for a new directory, by their former name.
 	Renamed map[events.DirectoryName][]events.DirectoryID
-	// Floor stands for the forgotten directories that snapshots have left out.
+	// Floor has the highest epoch and tag of the forgotten directories that snapshots have left out.
 	Floor events.FloorRaised
 	// Clustered is set once any directory has been configured with copies.
 	Clustered bool
@@ -298,6 +298,8 @@ func (s *State) ensureAssignments(d events.DirectoryID) *Assignments {
 	return a
 }
 
+// evolvePool applies a fact about the site's identity, its placement settings, its invited keys, or a pool with its
+// tokens and peers. It ignores all other facts.
 func (s *State) evolvePool(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.SiteNumbered:
@@ -340,6 +342,9 @@ func (s *State) changePool(name string, change func(*Pool)) {
 	}
 }
 
+// evolveDirectory applies a fact that adds, renames or removes a directory, or that changes the directory's wanted role
+// or settings. It ignores all other facts. seq is the fact's sequence in its stream. The sequence is stored with a
+// requested role, a proposed promotion or a refusal, to identify that fact.
 func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.DirectoryCreated:
@@ -410,7 +415,8 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 	}
 }
 
-// addDirectory adds d, unless its name or ID is invalid or taken: a fold cannot reject a fact. A reused ID keeps its
+// addDirectory adds d to the state. If the name or ID is invalid or taken, it silently does nothing, because a fact
+// that is already in the stream cannot be rejected. If a removed directory had the same ID, d inherits that directory's
 // fences.
 func (s *State) addDirectory(d *Directory) {
 	id, name := d.ID, d.Name

@@ -33,12 +33,14 @@ func (c *clusterView) candidates(role events.Role) []*member {
 	})
 }
 
-// takeOverOrder sorts candidates by least to replay, then by least damage, then by least load. Leaving members sort
-// last.
+// takeOverOrder returns a comparison that puts first the standby that should take over as the owner in a role. Standbys
+// that are not due to be dropped come first. Among them, it prefers the highest commit position (the least to replay),
+// then a disk that is not failing, then an undamaged copy, and then the least load.
 func (c *clusterView) takeOverOrder(role events.Role) func(a, b *member) int {
 	spread := c.v.s.Spreads[events.ServiceOf(role)]
 	load := func(m *member) int { return spread.share(m.node).Directories }
-	if role == events.Slave { // a copy that becomes the owner adds no load to its replayer, so break ties by hash
+	// A replica's owner runs in the same service as its standbys, so a take-over adds no load. A hash breaks ties instead.
+	if role == events.Slave {
 		load = func(m *member) int { return tieBreak(c.v.d.ID, m.node) }
 	}
 	return func(a, b *member) int {
@@ -58,8 +60,11 @@ func tieBreak(id events.DirectoryID, node string) int {
 	return int(sum[0])<<8 | int(sum[1])
 }
 
-// choose returns the node for the owner in a role, or "" if the owner must wait. decided is false if the rules for a
-// single copy apply: there are no standbys, or the owner's node is lost and no copy is usable.
+// choose returns the node that should be the owner, in a role, of a directory with standbys. It keeps the current node
+// if possible, and otherwise picks the best voter. An empty node with decided set means that the directory must wait.
+//
+// If decided is false, the caller must place the directory as if it had a single copy. That is so if it has no
+// standbys, or if the owner's node is given up as lost and no other copy is usable.
 func (c *clusterView) choose(role events.Role) (node string, decided bool) {
 	if !c.placesOwner() {
 		return "", false
@@ -87,8 +92,10 @@ func (c *clusterView) choose(role events.Role) (node string, decided bool) {
 	return "", c.owner.stays() || len(usable) > 0
 }
 
-// startupGraceIsOver reports whether a node was already running when the owner was lost, or has run for startupGrace
-// since. If not, it schedules a new decision.
+// startupGraceIsOver reports whether the standby m may take over from a missing owner yet. It may at once if its
+// service was already running when the owner was lost. A service that started later first waits for startupGrace,
+// because the whole site may be starting, and the owner may be about to return. If the result is false, a new decision
+// is scheduled for the end of that wait.
 func (c *clusterView) startupGraceIsOver(m *member) bool {
 	started := c.v.s.Instances[m.seat.key()].Since
 	gone, known := c.v.s.Gone[c.owner.seat.key()]
@@ -99,8 +106,9 @@ func (c *clusterView) startupGraceIsOver(m *member) bool {
 	return clockSetBack || c.dueOrWakeAt(started+events.Instant(startupGrace))
 }
 
-// successor returns the node that should replace a live owner that is faulty or leaving, or "". It ignores the master
-// that the quorum rule selects (Focus).
+// successor returns the node of the standby that should take over from an owner that still runs, but is faulty or due
+// to be dropped (leaving). It returns "" if the owner should stay for now. The choice is independent of the master that
+// package quorum selects as its Focus.
 func (c *clusterView) successor() string {
 	if !c.placesOwner() || c.owner.state == api.MemberGone || c.v.isPromoting() {
 		return ""
@@ -129,16 +137,19 @@ func (c *clusterView) successor() string {
 	return ""
 }
 
-// ownerIsUnfit reports whether the owner's copy is faulty, empty, or on a failing disk while another voter's is good.
-// An owner with an empty copy is replaced only once: its successor may be empty because of the same resync, which must
-// finish somewhere.
+// ownerIsUnfit reports whether the owner should be replaced because of its copy: the copy is faulty, or incomplete, or
+// on a failing disk while another voter has a good disk. An incomplete copy counts only if the previous owner was not
+// replaced as unfit too (Faults is 0). The next owner's copy may be incomplete because of the same resync, and that
+// resync must be allowed to finish somewhere.
 func (c *clusterView) ownerIsUnfit() bool {
 	faulty := c.owner.state == api.MemberFaulty
 	firstEmpty := c.owner.state == api.MemberAbsent && c.v.d.Mapping.Faults == 0
 	return faulty || firstEmpty || (c.owner.failing && c.hasGoodVoter())
 }
 
-// faultBackoffIsOver reports whether a faulty owner may be replaced yet. If not, it schedules a new decision.
+// faultBackoffIsOver reports whether a faulty owner may be replaced yet. After two consecutive owners were replaced as
+// faulty, the fault is probably not the node's, so each further owner keeps its seat for a minimum time. If the result
+// is false, a new decision is scheduled for the end of that time.
 func (c *clusterView) faultBackoffIsOver() bool {
 	faults, ownerSince := c.v.d.Mapping.Faults, c.owner.seat.At
 	if faults < 2 {

@@ -11,7 +11,9 @@ import (
 // tree finds a new directory within 5 s, and then has to copy it.
 const transitionTimeout = 30 * time.Second
 
-// Transitions returns [api.Site].Transitions. It includes completed removals, which a reader's listing may predate.
+// Transitions returns the directories that are in the normal course of being added or removed, for
+// [api.Site].Transitions. A directory that has an error, is stalled or is being fenced is left out. Recently completed
+// removals are included, because the caller may hold an older list that still has those directories.
 func (s *State) Transitions(now events.Instant) map[events.DirectoryID]api.Transition {
 	all := map[events.DirectoryID]api.Transition{}
 	for id, d := range s.Directories {
@@ -32,9 +34,10 @@ func (s *State) Transitions(now events.Instant) map[events.DirectoryID]api.Trans
 	return all
 }
 
-// transition returns whether the directory is being added or removed, or "" if that began more than transitionTimeout
-// ago. A directory that has changed its role is no longer new. A timestamp in the future counts only within the same
-// timeout, so that a wrong clock hides nothing for long.
+// transition returns [api.BeingAdded] or [api.BeingRemoved] if the directory's addition or removal began within
+// transitionTimeout, and otherwise "". A directory that has changed its role no longer counts as being added. A start
+// that is dated in the future counts only within the same timeout, so that a wrong clock cannot make a directory look
+// new for long.
 func (d *Directory) transition(now events.Instant) api.Transition {
 	t, began := api.BeingAdded, d.Tracked
 	if d.Removing {

@@ -44,6 +44,8 @@ func newTrees() Trees {
 	}
 }
 
+// evolve applies a fact to the record of which trees of paths the site mirrors as a whole, and which directories are
+// excluded from them. It ignores unrelated facts.
 func (t *Trees) evolve(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.PoolRemoved:
@@ -70,15 +72,16 @@ func (t *Trees) addLocal(id events.DirectoryID, o Origin) {
 	delete(t.Excluded, o.Name)
 }
 
-// track follows a tree, including any parts that were excluded. A subtree that follows a specific site continues to do
-// so.
+// track records that the site mirrors everything at and below a path, and clears all exclusions there. A subtree that
+// is already followed keeps its own setting, such as the specific site that it follows.
 func (t *Trees) track(at events.DirectoryName, tree Tree) {
 	maps.DeleteFunc(t.Marks, func(n events.DirectoryName, below Tree) bool { return !below.Followed && Within(n, at) })
 	maps.DeleteFunc(t.Excluded, func(n events.DirectoryName, _ bool) bool { return Within(n, at) })
 	t.Marks[at] = tree
 }
 
-// drop stops following a tree and its subtrees. If it lies within a followed tree, it is marked as excluded.
+// drop records that the site no longer mirrors everything at and below a path, and clears all settings of subtrees
+// there. If an enclosing path is still followed, the path is recorded as an exception to it.
 func (t *Trees) drop(at events.DirectoryName, when events.Instant) {
 	maps.DeleteFunc(t.Marks, func(n events.DirectoryName, _ Tree) bool { return Within(n, at) })
 	maps.DeleteFunc(t.Excluded, func(n events.DirectoryName, _ bool) bool { return Within(n, at) })
@@ -93,7 +96,9 @@ func (t *Trees) Containing(name events.DirectoryName) (at events.DirectoryName, 
 	return t.nearest(name, t.Ended[name.Pool])
 }
 
-// nearest returns the nearest mark that was made after the given time.
+// nearest returns the closest path at or above name that was set to be followed or not followed, and that setting. It
+// ignores settings that were not made after the given time, unless that time is zero. If there is no such path, tree is
+// the zero value.
 func (t *Trees) nearest(name events.DirectoryName, after events.Instant) (at events.DirectoryName, tree Tree) {
 	for at = name; ; at.Path = path.Dir(at.Path) {
 		if tree, marked := t.Marks[at]; marked && tree.markedAfter(after) {
@@ -105,13 +110,16 @@ func (t *Trees) nearest(name events.DirectoryName, after events.Instant) (at eve
 	}
 }
 
-// Stamp returns the timestamp for a fact about a pool's trees. It is after the removal of any former pool of that name,
-// even if the clock was set back.
+// Stamp returns the timestamp for a fact that starts or stops following a tree of paths in a pool. The timestamp is
+// after the removal of any former pool of that name, even if the clock was set back. Otherwise the fact would be taken
+// for one of the former pool, and be ignored.
 func (t *Trees) Stamp(pool string, now events.Instant) events.Instant {
 	return max(now, t.Ended[pool]+1)
 }
 
-// RemovalStamp returns the timestamp for a pool's removal, which is not before any mark of its trees.
+// RemovalStamp returns the timestamp for the fact that removes a pool. The removal cancels only those settings of the
+// pool's followed trees that are not dated after it. So the timestamp is at least as late as all of those settings,
+// even if the clock was set back.
 func (t *Trees) RemovalStamp(pool string, now events.Instant) events.Instant {
 	last := t.Stamp(pool, now)
 	for at, tree := range t.Marks {
@@ -154,7 +162,8 @@ func (s *State) WantedTrees() map[events.DirectoryName]Tree {
 	return wanted
 }
 
-// DescribeTree describes the tree at a path.
+// DescribeTree reports whether the site mirrors everything at and below a path, from which peer, and how many replicas
+// it has there.
 func (s *State) DescribeTree(at events.DirectoryName) api.Tree {
 	_, mark := s.Trees.Containing(at)
 	out := api.Tree{Tree: api.TreeName(at), Followed: mark.Followed}

@@ -122,7 +122,9 @@ func (v *view) hasProposal() bool {
 	return p.Sequence > 0 && (p.HasTimer || v.now.Sub(p.At).Abs() < ProposalTimeout)
 }
 
-// roleChangeFailed reports whether the role change in progress has failed permanently.
+// roleChangeFailed reports whether the promotion or demotion in progress has failed for good, and must be refused. That
+// is so after a permanent error or too many transient errors, unless a forced promotion can still try a better copy at
+// another node.
 func (v *view) roleChangeFailed() bool {
 	f := v.owner.failure()
 	if f == nil {
@@ -150,7 +152,9 @@ func isTransient(c fault.Code) bool {
 	return false
 }
 
-// keepsFailingAtNode reports whether a replica keeps failing at its node and another node is available.
+// keepsFailingAtNode reports whether a replica should move because its node has failed to open it too often, and
+// another node is available. The result is false for a directory with standbys, whose owner is placed by the take-over
+// rules.
 func (v *view) keepsFailingAtNode() bool {
 	f := v.owner.failure()
 	acquiresKeepFailing := f != nil && !f.Release && f.Count >= moveAfter
@@ -160,8 +164,10 @@ func (v *view) keepsFailingAtNode() bool {
 	return v.leastLoadedNode(events.Slave, v.owner.Node) != ""
 }
 
-// choose returns the node for the owner in a role, or "". It prefers the current node, which has the copy, unless that
-// node is down or its copy is incomplete.
+// choose returns the node that should have the owner's seat in a role, or "" if no node can have it now. A clone that
+// is not built yet must go to the node of its source. A directory with standbys follows the take-over rules. Any other
+// directory stays at its current node, which has the copy, unless that node is down or a forced promotion has a better
+// copy elsewhere.
 func (v *view) choose(role events.Role) string {
 	if role == events.Master && v.s.isUnbuiltClone(v.d) {
 		return v.s.cloneBuilder(v.d.ClonedFrom)
@@ -234,8 +240,9 @@ func (s *State) OwnerIsSettled(id events.DirectoryID) bool {
 	return newView(s, id, 0, "").owner.settled()
 }
 
-// ResyncSettled reports whether a resync command can stop waiting: the host has received the request, or no host can
-// receive it now.
+// ResyncSettled reports whether the command that made the resync request with the given number can stop waiting. It can
+// if the host has reopened the replica with that request, if the directory is gone, or if no host can receive the
+// request now, because the directory lacks a node or is waiting to retry.
 func (s *State) ResyncSettled(id events.DirectoryID, number uint64, now events.Instant) bool {
 	v := newView(s, id, now, "")
 	if v == nil || v.owner.forgotten {
@@ -266,8 +273,9 @@ func (s *State) CloneSource(id events.DirectoryID, at api.ResolvedPoint) (*event
 	return source, nil
 }
 
-// ImageSource is [State.CloneSource] for a clone of one snapshot, which is never a drill. It returns nil if the
-// snapshot's node runs no journal service, so that the content must be copied.
+// ImageSource returns the source for a new directory that is cloned from one snapshot in the directory id. Unlike other
+// clones of a replica, such a clone does not count as a drill. The result is nil, without an error, if the snapshot's
+// node runs no journal service. That node cannot build a clone, so the caller must copy the content instead.
 func (s *State) ImageSource(id events.DirectoryID, image events.SourceImage, now events.Instant) (*events.Source, error) {
 	v := newView(s, id, 0, "")
 	hosted := v != nil && v.owner.hostAcquired()
@@ -288,7 +296,9 @@ func (s *State) IsUnbuilt(id events.DirectoryID) bool {
 	return d != nil && s.isUnbuiltClone(d)
 }
 
-// RetainedSource is [State.CloneSource] for a point in a vault, which needs no host.
+// RetainedSource returns the source for a clone of a directory at a point in time that is retained in a vault, or an
+// error if the clone cannot be built now. The directory need not be open anywhere, but the vault's node must run a
+// journal service. The clone of a replica counts as a drill.
 func (s *State) RetainedSource(id events.DirectoryID, at api.ResolvedPoint, vault api.VaultID) (*events.Source, error) {
 	d := s.Directories[id]
 	if d == nil || d.Removing {

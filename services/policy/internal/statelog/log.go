@@ -46,8 +46,9 @@ func Streams() []string {
 	return []string{events.StreamPools, events.StreamDirectories, events.StreamInstances, events.StreamNotifications}
 }
 
-// Follow folds the streams, and the latest measure and condition of each copy, until ctx ends. observe runs under the
-// lock after each fact has been applied.
+// Follow applies the facts of the control streams to the state until ctx ends. From the stream POSITIONS it applies
+// only the latest reports on the size and health of each copy. observe runs under the lock after each fact has been
+// applied.
 func (l *Log) Follow(ctx context.Context, observe func(st *state.State, seq uint64, fact events.Fact)) error {
 	evolve := func(seq uint64, fact events.Fact) {
 		l.state.Evolve(seq, fact)
@@ -69,8 +70,9 @@ func (l *Log) Follow(ctx context.Context, observe func(st *state.State, seq uint
 	return l.Fold.Follow(ctx, sources...)
 }
 
-// FollowCommits folds commit positions until ctx ends. It starts only once a directory is configured with copies, so
-// other sites pay nothing. It uses a separate fold, so that a commit wakes neither the controller nor callers of Await.
+// FollowCommits applies the commit positions of the journals' followers to the state until ctx ends. It starts only
+// once some directory is configured with standbys, so a site without standbys does not read them at all. It uses a
+// separate [bus.Fold], so that these frequent facts wake neither the controller nor the callers of Await.
 func (l *Log) FollowCommits(ctx context.Context, b *bus.Bus) error {
 	if err := l.AwaitIn(ctx, events.StreamDirectories, func(st *state.State) bool { return st.Clustered }); err != nil {
 		return err
@@ -106,8 +108,9 @@ func Query[T any](ctx context.Context, l *Log, f func(*state.State) (T, error)) 
 	return out, err
 }
 
-// QueryOrStale is like [Query], for results that are only displayed. While the log has no quorum, it calls f with the
-// last folded state and noQuorum set.
+// QueryOrStale catches up with the streams and returns the result of f on the state, for results that are only
+// displayed. If the site's NATS servers have lost their quorum, it does not fail. It calls f with the last known state
+// and with noQuorum set, and marks any error of f as possibly outdated.
 func QueryOrStale[T any](ctx context.Context, l *Log, f func(st *state.State, noQuorum bool) (T, error)) (out T, err error) {
 	err = l.CatchUp(ctx, staleQueryTimeout, commandStreams()...)
 	noQuorum := errors.Is(err, bus.ErrNoQuorum)
@@ -168,9 +171,10 @@ func (l *Log) CommitAll(ctx context.Context, decide func(*state.State) ([]bus.Ba
 	return l.Fold.CommitAll(ctx, func() ([]bus.Batch, error) { return decide(l.state) })
 }
 
-// Change catches up, and makes one command durable. check validates the command against the latest state and returns
-// the fact to publish, or nil if there is nothing to change; it runs again if another writer was faster. Change returns
-// the fact's sequence. what names the command in errors.
+// Change carries out one command by publishing at most one fact in a stream. It first catches up with the streams.
+// check then validates the command against the latest state, and returns the fact to publish, or nil if there is
+// nothing to change. check runs again if another writer appended first. Change returns the fact's sequence. The
+// parameter what describes the command in error messages.
 func (l *Log) Change(ctx context.Context, what, stream string, check func(*state.State) (events.Fact, error)) (uint64, error) {
 	if err := l.Sync(ctx); err != nil {
 		return 0, err
@@ -236,8 +240,10 @@ func (l *Log) Endpoint(node site.Node) api.Endpoint {
 // differ between nodes, so expiry must not depend on it alone.
 func Now() events.Instant { return events.InstantOf(time.Now()) }
 
-// StartProposalTimer starts a timer that ends a new proposal, because its proposer may die. A proposal found in the log
-// at startup has no timer and expires by its timestamp. The caller must hold the lock.
+// StartProposalTimer starts the timer that expires f, a site's announcement that it intends to promote a directory. seq
+// is the sequence of f. The proposal must expire because the process that made it may die, and it blocks other
+// promotions. A proposal that is found in the stream at startup gets no timer, and expires by its timestamp. The caller
+// must hold the lock.
 func (l *Log) StartProposalTimer(seq uint64, f *events.PromotionProposed) {
 	d := l.state.Directories[f.Directory]
 	if d == nil || d.Proposal.Sequence != seq {
@@ -267,7 +273,9 @@ type quorumProbe struct {
 	since    atomic.Pointer[time.Time] // start of the probe in progress
 }
 
-// ProbeQuorum probes the log until ctx ends. A single server has no quorum to lose, and is not probed.
+// ProbeQuorum queries the control streams once every probeInterval until ctx ends, to detect that the site's NATS
+// servers have lost their quorum. It records when the unanswered probe began, so that requests can tell how long the
+// streams have been silent. A single server has no quorum to lose, and is not probed.
 func (l *Log) ProbeQuorum(ctx context.Context) {
 	p := &l.probe
 	for p.bus.Replicas() > 1 && wait.Sleep(ctx, probeInterval) {
@@ -290,8 +298,9 @@ func (p *quorumProbe) quorumLost() bool {
 	return since != nil && time.Since(*since) >= p.election
 }
 
-// guard runs await, and cancels it with [bus.ErrNoQuorum] once timeout has passed and the quorum is lost. It keeps
-// waiting for a log that is only slow.
+// guard runs await, a function that waits for the control streams. Once timeout has passed, and the periodic probe
+// shows that the NATS servers have lost their quorum, guard cancels await and returns [bus.ErrNoQuorum]. If the servers
+// are only slow, it keeps waiting.
 func (p *quorumProbe) guard(ctx context.Context, timeout time.Duration, await func(context.Context) error) error {
 	if p.bus.Replicas() == 1 {
 		return await(ctx)
