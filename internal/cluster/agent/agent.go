@@ -128,7 +128,9 @@ type agent struct {
 	former       string // the incarnation before this one, in this process
 }
 
-// runIncarnations runs one incarnation after the other until ctx ends, and releases all directories between two.
+// runIncarnations keeps the service registered at the site until ctx ends. Each registration has a random ID, its
+// incarnation. If the site declares an incarnation dead, runIncarnations releases all its directories, waits until no
+// other process runs under this node's name, and registers again as a new incarnation.
 func (a *agent) runIncarnations(ctx context.Context) error {
 	restarting := false // after the first incarnation, a failed announcement is retried
 	for {
@@ -160,8 +162,10 @@ func (a *agent) runIncarnations(ctx context.Context) error {
 	}
 }
 
-// runIncarnation runs one incarnation until ctx ends or the incarnation is gone. In the latter case it returns the
-// directories that may still be open.
+// runIncarnation serves one incarnation (one registration of the service at the site): it sends heartbeats, renews the
+// lease, and runs acquire and release requests. If the incarnation is declared dead, is fenced or loses its lease, it
+// returns the directories that may still be open, which the caller must release. If ctx ends, it waits until the
+// directories are closed, gives the lease back, and announces that the service is leaving.
 func (a *agent) runIncarnation(ctx context.Context, renewer *lease.Renewer, log *slog.Logger) ([]*events.AcquireRequested, error) {
 	outer := ctx
 	ctx, cancel := context.WithCancel(ctx)
@@ -224,7 +228,9 @@ func (a *agent) heartbeat(leaving bool, renewer *lease.Renewer, log *slog.Logger
 	return err == nil
 }
 
-// awaitClosed keeps sending heartbeats until the incarnation's directories are closed.
+// awaitClosed waits at shutdown until the service has closed its directories. It keeps sending heartbeats meanwhile, so
+// that the service is not declared dead and fenced while it is still closing them. It returns at once unless the host
+// implements [Closing].
 func (a *agent) awaitClosed(heartbeat func(leaving bool)) {
 	host, ok := a.host.(Closing)
 	if !ok {
@@ -247,7 +253,9 @@ func (a *agent) awaitClosed(heartbeat func(leaving bool)) {
 	}
 }
 
-// sendHeartbeats sends heartbeats until ctx ends or the incarnation is gone.
+// sendHeartbeats calls send at each heartbeat interval, until ctx ends or the service's current incarnation (its
+// registration at the site) is over. The incarnation is over when the stream INSTANCES records its end, when the
+// channel revoked is closed because its lease has ended, or when the host finds that it was fenced.
 func (a *agent) sendHeartbeats(ctx context.Context, revoked <-chan struct{}, send func(leaving bool)) {
 	var fenced <-chan string
 	if f, ok := a.host.(Fenceable); ok {
@@ -276,8 +284,8 @@ func (a *agent) sendHeartbeats(ctx context.Context, revoked <-chan struct{}, sen
 	}
 }
 
-// releaseAll releases the directories of an incarnation that is gone. It ends no ownership in a journal and deletes
-// nothing: that is left to the directory's next host.
+// releaseAll closes the given directories after the service's incarnation (its registration at the site) was declared
+// dead. It demotes no directory and deletes nothing: that is left to the directory's next host.
 func (a *agent) releaseAll(ctx context.Context, acquired []*events.AcquireRequested, log *slog.Logger) {
 	var group errgroup.Group
 	group.SetLimit(parallelMax)
@@ -293,8 +301,9 @@ func (a *agent) releaseAll(ctx context.Context, acquired []*events.AcquireReques
 	_ = group.Wait() // each has logged its own error
 }
 
-// traits describes this node. Nodes that share one server report no address: the one by which a second machine reaches
-// that server may be useless elsewhere.
+// traits returns what this node announces about itself in heartbeats: its zone, its failure timeout, the features of
+// its release, and in a NATS cluster its address. If the site's nodes share one NATS server, no address is announced,
+// because the address at which one machine reaches that server may be useless to other sites.
 func (a *agent) traits() events.Traits {
 	t := events.Traits{
 		Zone: a.node.Zone, FailureTimeout: a.node.FailureTimeout,
@@ -315,8 +324,9 @@ type Leasing interface {
 	Leased(*lease.Lease)
 }
 
-// takeLease returns once the incarnation has its lease, or with ctx's error. A log on a single server has no leases,
-// and the renewer is nil.
+// takeLease waits until the service's current incarnation (its registration at the site) has its lease, and returns the
+// lease's renewer. It fails only if ctx ends. A site with a single NATS server has no leases, so the renewer is nil
+// there.
 func (a *agent) takeLease(ctx context.Context, log *slog.Logger) (renewer *lease.Renewer, err error) {
 	if a.bus.Replicas() == 1 {
 		return nil, nil //nolint:nilnil // a nil renewer does nothing

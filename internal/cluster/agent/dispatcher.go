@@ -64,8 +64,9 @@ func (d *dispatcher) closeAndWait() {
 	d.running.Wait()
 }
 
-// handle starts to process one delivery of a request. It never blocks, because NATS delivers a subscription's messages
-// one at a time.
+// handle starts to process a message with a request to acquire or release a directory. A request that is delivered
+// again does not run again, but gets the same answer. The requests of one directory run in order of arrival. handle
+// never blocks, because NATS delivers a subscription's messages one at a time.
 func (d *dispatcher) handle(ctx context.Context, m *nats.Msg) {
 	fact, err := events.Unmarshal(m.Data)
 	if err != nil {
@@ -105,8 +106,11 @@ func (d *dispatcher) handle(ctx context.Context, m *nats.Msg) {
 	})
 }
 
-// check returns the request in a fact, and an error if it cannot be run here. A request for another incarnation is
-// returned with this agent's incarnation, for the answer.
+// check returns the acquire or release request in a fact, and an error if this service must not run it. The request is
+// nil if the fact is of another kind.
+//
+// A request that is addressed to another incarnation (another registration of this service) is refused as fenced. It is
+// returned with this incarnation's ID, so that the refusal is not mistaken for the addressee's answer.
 func (d *dispatcher) check(fact events.Fact) (*request, error) {
 	r := newRequest(fact)
 	if r == nil {
@@ -148,7 +152,9 @@ func (d *dispatcher) respond(m *nats.Msg, answer []byte) {
 	}
 }
 
-// run executes one operation, after the previous one of its directory.
+// run executes one acquire or release request, and stores the answer in c. It first waits for before, the previous
+// request for the same directory (nil if there is none), and then until fewer than parallelMax requests are running. If
+// ctx ends, c gets no answer.
 func (d *dispatcher) run(ctx context.Context, r *request, c *call, before *call) {
 	defer d.finish(r, c)
 	if before != nil {
@@ -203,7 +209,8 @@ func (d *dispatcher) acquiredDirectories() []*events.AcquireRequested {
 	return slices.Collect(maps.Values(d.acquired))
 }
 
-// finish wakes the waiters for a call's answer, and evicts the oldest cached answer if there are too many.
+// finish marks the call c of a request as done, which wakes the goroutines that send its answer. The call is
+// remembered, to answer duplicates of the request. If too many calls are remembered, the oldest is forgotten.
 func (d *dispatcher) finish(r *request, c *call) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -244,7 +251,9 @@ func (r *request) perform(ctx context.Context, h Host) (mark events.Mark, quiesc
 	return h.Release(ctx, r.release)
 }
 
-// encodeAnswer returns the acknowledgement of the request: its assignment, the result, and err by its code.
+// encodeAnswer returns the encoded acknowledgement of the request. mark is where the directory was opened or closed.
+// quiesced, for a release, says that all work on the directory has stopped. A failure is reported by the code and text
+// of err.
 func (r *request) encodeAnswer(mark events.Mark, quiesced bool, err error) []byte {
 	var code, message string
 	if err != nil {

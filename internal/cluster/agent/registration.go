@@ -44,7 +44,9 @@ func (r *registration) evolve(seq uint64, fact events.Fact) {
 	r.next = seq + 1
 }
 
-// restore folds those facts of a snapshot that were purged before this reader got to them.
+// restore applies a snapshot of the stream INSTANCES, which records when services register and end. It applies only the
+// facts that this reader has not seen yet, because they were purged before it got to them. If the snapshot does not
+// mention this service at all, the service's last registration counts as ended.
 func (r *registration) restore(snapshot *events.StreamSnapshot) {
 	known := false
 	for seq, fact := range events.Expand(0, snapshot) {
@@ -61,6 +63,8 @@ func (r *registration) restore(snapshot *events.StreamSnapshot) {
 	}
 }
 
+// apply updates which incarnation (registration) of this service is alive and which have ended. A new incarnation ends
+// the previous one. Facts about other services are ignored.
 func (r *registration) apply(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.InstanceAdded:
@@ -88,8 +92,8 @@ func (r *registration) gone(incarnation string) (gone bool, changed <-chan struc
 	return r.ended[incarnation], changed
 }
 
-// awaitVacant catches up with the log, and returns when no incarnation but former is alive under the name, or with
-// ctx's error.
+// awaitVacant waits until the stream INSTANCES shows no other process running as this service of this node, or returns
+// ctx's error. former is the ID of this process's own last registration, which does not count.
 func (r *registration) awaitVacant(ctx context.Context, former string) error {
 	for r.fold.CatchUp(ctx, events.StreamInstances) != nil {
 		if !wait.Sleep(ctx, retryDelay) {
@@ -102,7 +106,8 @@ func (r *registration) awaitVacant(ctx context.Context, former string) error {
 // retryDelay is the pause between attempts to read INSTANCES, or to announce the service.
 const retryDelay = 250 * time.Millisecond
 
-// rival returns the incarnation that the log shows as alive, unless it is the given one.
+// rival returns the incarnation (the ID of a registration) of another process that is registered as this service of
+// this node, or "". The parameter is this process's own incarnation.
 func (r *registration) rival(incarnation string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

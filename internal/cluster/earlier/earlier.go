@@ -28,9 +28,9 @@ const (
 // NodeConnection returns the name of the connection of a process of this release.
 func NodeConnection(node string) string { return currentNodePrefix + node }
 
-// Processes describes the processes of earlier releases that run in a site, such as "node b", sorted. live names the
-// nodes that count as running. One of those that has no connection is included, because it may be reconnecting, or its
-// server may be slow to answer.
+// Processes returns sorted descriptions, such as "node b", of the processes of earlier releases that run in a site.
+// live names the nodes that the site considers running. If such a node has no NATS connection, its release is unknown,
+// so it is listed too: it may be reconnecting, or its server may be slow to answer.
 func Processes(ctx context.Context, nc *nats.Conn, live []string) ([]string, error) {
 	// Only `serve` answers requests, which distinguishes it from commands, gateways and peers.
 	serving, err := connections(ctx, nc, api.Requests)
@@ -44,7 +44,10 @@ func Processes(ctx context.Context, nc *nats.Conn, live []string) ([]string, err
 	return recognise(serving, all, live), nil
 }
 
-// recognise is the decision of [Processes]. serving are the connections, among all, that answer requests.
+// recognise returns sorted descriptions of the processes of earlier releases, which it recognises by the names of their
+// NATS connections. all has every connection, and serving has those that answer requests, which are the nodes. live
+// names the nodes that the site considers running. A live node without a connection is listed too, because its release
+// is unknown.
 func recognise(serving, all []connection, live []string) []string {
 	var found []string
 	connected := map[string]bool{}

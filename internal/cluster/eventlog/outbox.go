@@ -60,14 +60,17 @@ func (o *Outbox) Emit(event events.LifecycleNoted) (stored <-chan struct{}) {
 	return o.EmitWhile(event, nil)
 }
 
-// EmitWhile is Emit for a condition that may end while its event is queued. If still returns false by then, the event
-// is not stored, because it would follow the ending event that another process has published.
+// EmitWhile queues an event that begins a condition, which may end before the event is stored. The callback still is
+// asked just before storing, and reports whether the condition still holds. If not, the event is skipped, because it
+// would otherwise follow the ending event that another process has published. The returned channel is closed when the
+// event has left the queue.
 func (o *Outbox) EmitWhile(event events.LifecycleNoted, still func() bool) (stored <-chan struct{}) {
 	return o.enqueue(queued{event: event, still: still, stored: make(chan struct{})})
 }
 
-// EmitOnce is Emit for an event that is derived from durable state, and has the time of that state. It is not
-// stored if its subject has an event that is as new, so a restarted process can safely emit it again.
+// EmitOnce queues an event that is derived from durable state, and that carries the time of that state. The event is
+// skipped if its subject already has an event that is at least as new, so a restarted process can safely emit it again.
+// The returned channel is closed when the event has left the queue.
 func (o *Outbox) EmitOnce(event events.LifecycleNoted) (stored <-chan struct{}) {
 	return o.enqueue(queued{event: event, once: true, stored: make(chan struct{})})
 }
@@ -77,6 +80,8 @@ func (o *Outbox) Flush() (stored <-chan struct{}) {
 	return o.enqueue(queued{stored: make(chan struct{})})
 }
 
+// enqueue appends q to the queue, and drops the oldest events if the queue is full. The returned channel is closed when
+// q has left the queue.
 func (o *Outbox) enqueue(q queued) (stored <-chan struct{}) {
 	o.mu.Lock()
 	o.queue = append(o.queue, q)
@@ -204,8 +209,9 @@ func (o *Outbox) tryStore(ctx context.Context, q queued) error {
 	return err
 }
 
-// isRepeat reports whether an event repeats a recent failure of a directory, on the same node and for the same reason,
-// with no opening in between.
+// isRepeat reports whether an event only repeats a recent failure of a directory, and so need not be published. before
+// is the last stored event of the same subject. The event is a repeat if before has the same node and reason, is less
+// than repeatInterval old, and the directory has not been opened since.
 func (o *Outbox) isRepeat(ctx context.Context, event events.LifecycleNoted, before storedEvent) (bool, error) {
 	isFailure := event.What == events.Failed || event.What == events.LostTail
 	if !isFailure || before.sequence == 0 {
@@ -222,7 +228,8 @@ func (o *Outbox) isRepeat(ctx context.Context, event events.LifecycleNoted, befo
 	return err == nil && lastOpened.sequence < before.sequence, err
 }
 
-// counterpart returns the event that ends this one, or that this one ends.
+// counterpart returns the other half of a pair of events that begin and end a condition: the ending event for a
+// beginning event, and the reverse. paired is false if the event belongs to no such pair.
 func counterpart(event events.LifecycleNoted) (other events.LifecycleNoted, paired bool) {
 	other = event
 	if other.What, paired = event.What.EndedBy(); !paired {

@@ -58,8 +58,9 @@ func New() *Lease { return &Lease{ended: make(chan struct{})} }
 // Good reports whether it is certain that the incarnation's directories were not given to another.
 func (l *Lease) Good() bool { return l == nil || l.GoodAt(time.Now()) }
 
-// GoodAt is Good at a time. The monotonic clock stops while a machine is suspended, and the wall clock can be set back,
-// so the term must last by both.
+// GoodAt reports whether the lease is valid at a time, that is, whether less than [events.LeaseTerm] has passed since
+// its latest renewal was sent. That must hold by both clocks, because the monotonic clock stops while a machine is
+// suspended, and the wall clock can be set back.
 func (l *Lease) GoodAt(now time.Time) bool {
 	start := l.start.Load()
 	if start == nil {
@@ -70,8 +71,8 @@ func (l *Lease) GoodAt(now time.Time) bool {
 	return max(monotonic, wall) < events.LeaseTerm
 }
 
-// Renewed starts a new term at the time when a stored renewal was sent. It does nothing after End, or if the current
-// term began later.
+// Renewed makes the lease valid for [events.LeaseTerm] from sent, the time at which a successful renewal was sent. It
+// does nothing after End, or if a renewal that was sent later has already been counted.
 func (l *Lease) Renewed(sent time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -82,8 +83,10 @@ func (l *Lease) Renewed(sent time.Time) {
 	l.changed.Notify()
 }
 
-// Alone renews the lease as of from, because every other server was found down at some point between from and to. It
-// extends only a lease that is still good: before they stopped, the others may have revoked a lapsed one.
+// Alone extends the lease without a stored renewal. The caller has found each other NATS server down at some time
+// between the two given times, so no revocation could be stored. The extension counts from the earlier time. Only a
+// lease that is still valid is extended: before they stopped, the other servers may have revoked a lease that had run
+// out.
 func (l *Lease) Alone(from, to time.Time) {
 	if l.GoodAt(to) {
 		l.Renewed(from)
@@ -109,8 +112,8 @@ func (l *Lease) Ended() <-chan struct{} {
 	return l.ended
 }
 
-// Await returns nil as soon as the lease is good, [fault.Fenced] once it has ended, and [fault.NoQuorum] if it stays
-// lapsed for lapseTimeout.
+// Await returns nil as soon as the lease is valid. It returns [fault.Fenced] once the lease has ended for good, and
+// [fault.NoQuorum] if the lease has run out and is not renewed within lapseTimeout.
 func (l *Lease) Await(ctx context.Context) error {
 	if l.Good() {
 		return nil
@@ -147,7 +150,9 @@ type Record struct {
 	Ended       bool
 }
 
-// Supersedes reports whether the record proves the end of the lease that an incarnation held at a sequence.
+// Supersedes reports whether the record proves that the lease of an incarnation (one registration of a service) has
+// ended. held is the sequence of that incarnation's last known renewal. The proof is a record that ends this
+// incarnation's lease, or a later record of any other incarnation.
 func (r Record) Supersedes(incarnation string, held uint64) bool {
 	if r.Incarnation == incarnation {
 		return r.Ended
@@ -155,7 +160,8 @@ func (r Record) Supersedes(incarnation string, held uint64) bool {
 	return r.Sequence > held
 }
 
-// Read reads the subject of a lease. A partitioned leader may return a stale record.
+// Read returns the latest record of the lease of a node's service: a renewal, or the lease's end. The record is zero if
+// there is none. A NATS leader that is cut off from the other servers may return an outdated record.
 func Read(ctx context.Context, b *bus.Bus, node, service string) (Record, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*RequestTimeout) // two requests
 	defer cancel()

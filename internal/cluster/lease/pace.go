@@ -22,6 +22,8 @@ type pacer struct {
 	stop  func()
 }
 
+// newPacer returns a pacer that listens to the heartbeats of all services of the site, so that they all renew their
+// leases at the same moment. The caller must call its stop function.
 func newPacer(nc *nats.Conn) pacer {
 	heard := make(chan struct{}) // unbuffered: a heartbeat outside the window is dropped
 	sub, err := nc.Subscribe(events.HeartbeatSubjects("*"), func(*nats.Msg) { wait.Wake(heard) })
@@ -31,15 +33,19 @@ func newPacer(nc *nats.Conn) pacer {
 	return pacer{heard: heard, stop: func() { _ = sub.Unsubscribe() }} // fails only with the connection
 }
 
-// window returns the earliest and the latest time for the renewal that follows one at last. A window opens skewMax
-// before each multiple of renewInterval. Whatever the wall clock does, it closes at most renewInterval after last.
+// window returns the earliest and the latest time for the next renewal of a lease, given the time of the last renewal.
+// All nodes aim at the same multiples of renewInterval on the wall clock. The window opens skewMax before such a
+// multiple, to allow for differences between their clocks. Whatever the wall clock does, it closes at most
+// renewInterval after the last renewal.
 func window(last time.Time) (opens, closes time.Time) {
 	sinceOpened := time.Duration(last.Add(skewMax).UnixNano()) % renewInterval // from the previous window's opening to last
 	pause := renewInterval - sinceOpened
 	return last.Add(pause), last.Add(min(pause+skewMax, renewInterval))
 }
 
-// await returns when the renewal that follows one at last is due, or ctx ends.
+// await returns when the next renewal of a lease is due, or ctx ends. last is the time of the previous renewal. The
+// renewal is due at the first heartbeat of any service within its time window, or else at the window's end. So all
+// services renew together, and their renewals share one sync at the NATS servers.
 func (p pacer) await(ctx context.Context, last time.Time) {
 	opens, closes := window(last)
 	wait.Sleep(ctx, time.Until(opens))

@@ -44,9 +44,10 @@ type Renewer struct {
 	state events.LeaseState
 }
 
-// Take returns once the incarnation has the lease, or with ctx's error. It waits for another incarnation's lease to
-// expire, even if that incarnation used the same data folder, because a folder can be copied. It calls rival once if
-// the other lease is being renewed.
+// Take waits until the incarnation in cfg (one registration of a service) has the service's lease, or returns ctx's
+// error. If another process holds the lease, Take waits until that lease ends or has not been renewed for
+// [events.LeaseWait]. It waits even if that process used the same data folder, because a folder can be copied, and the
+// other process may still run. If the other lease is being renewed, Take calls rival once with its holder.
 func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Renewer, error) {
 	r := &Renewer{cfg: cfg, lease: New(), sent: map[uint64]time.Time{}, results: make(chan result)}
 	r.lease.timeout = cfg.FailureTimeout
@@ -123,7 +124,9 @@ func (r *Renewer) Keep(ctx context.Context, heartbeat func() (sent bool)) (stop 
 	}
 }
 
-// renewLoop is the goroutine of [Renewer.Keep]. After a failed renewal it tries extendAlone, and retries sooner.
+// renewLoop renews the lease at intervals until ctx ends, or until it finds the lease revoked and ends it. heartbeat is
+// called before each renewal, and again after a successful one. After a failed renewal, the loop retries sooner, and
+// extends the lease without a renewal if all other NATS servers are down.
 func (r *Renewer) renewLoop(ctx context.Context, heartbeat func() (sent bool)) {
 	others := watchOthers(r.cfg)
 	defer others.stop()
@@ -162,9 +165,12 @@ func (r *Renewer) renewLoop(ctx context.Context, heartbeat func() (sent bool)) {
 	}
 }
 
-// renew makes one attempt to store a renewal after the record at the sequence last. A late success of an earlier
-// attempt counts too. It calls announce between the start of the term and the publish, so that a notifier that receives
-// the heartbeat has an upper bound for the term's end, even if it cannot read the log just then.
+// renew makes one attempt to store a renewal of the lease, on condition that the lease's latest record has the sequence
+// last. It also succeeds if an earlier attempt turns out to have been stored.
+//
+// The renewed lease counts from the start of the attempt. renew calls announce, which sends a heartbeat, after that
+// start and before it publishes. So the notifier service, which revokes leases, can tell from the heartbeat how long
+// the lease may last at most, even if it cannot read the stream just then.
 func (r *Renewer) renew(ctx context.Context, last uint64, announce func()) error {
 	now := time.Now()
 	maps.DeleteFunc(r.sent, func(_ uint64, sent time.Time) bool { return now.Sub(sent) > events.LeaseTerm })
@@ -201,8 +207,9 @@ type result struct {
 	err               error
 }
 
-// publish sends one renewal, and passes the result to renew. It waits for up to a term, concurrently with later
-// attempts: over a busy link every reply is late.
+// publish sends one renewal, on condition that the lease's latest record has the sequence last, and passes the result
+// to [Renewer.renew]. It waits for the reply for as long as the renewal would be valid, even while later attempts run,
+// because over a busy link every reply is late.
 func (r *Renewer) publish(ctx context.Context, last uint64, f *events.LeaseRenewed) {
 	ctx, cancel := context.WithTimeout(ctx, events.LeaseTerm)
 	defer cancel()
@@ -213,7 +220,8 @@ func (r *Renewer) publish(ctx context.Context, last uint64, f *events.LeaseRenew
 	}
 }
 
-// recordStored records a renewal that the log holds, and starts its term unless that has run out.
+// recordStored records that the renewal with an attempt number is stored at a sequence. It extends the lease from the
+// time at which that attempt was sent, unless that is so long ago that the renewal has already run out.
 func (r *Renewer) recordStored(sequence, attempt uint64) {
 	r.change(func(s *events.LeaseState) { s.Stored = sequence })
 	if sent, lasts := r.sent[attempt]; lasts {
@@ -221,8 +229,9 @@ func (r *Renewer) recordStored(sequence, attempt uint64) {
 	}
 }
 
-// catchUp reads the lease's record after a refused renewal, and adopts it if it is an earlier renewal whose reply was
-// lost, the usual cause. It returns false only if the lease has ended.
+// catchUp reads the lease's latest record after a write was refused because that record had changed. Usually the record
+// is this renewer's own earlier renewal, whose reply was lost, and catchUp then adopts it. It returns false only if the
+// record proves that the lease has ended.
 func (r *Renewer) catchUp(ctx context.Context) bool {
 	record, err := Read(ctx, r.cfg.Bus, r.cfg.Node, r.cfg.Service)
 	switch {
@@ -235,7 +244,8 @@ func (r *Renewer) catchUp(ctx context.Context) bool {
 	return true
 }
 
-// GiveBack records in the log that a stopped lease has ended, so that the next incarnation need not wait.
+// GiveBack records in the stream that the lease has ended, so that the service's next process need not wait for the
+// lease to expire. The renewals must have been stopped first.
 func (r *Renewer) GiveBack(ctx context.Context) {
 	if r == nil {
 		return
@@ -266,7 +276,9 @@ type otherRoutes struct {
 	stop   func()
 }
 
-// watchOthers collects routes until the result's stop is called. Without an embedded server it collects none.
+// watchOthers collects from heartbeats the address at which each node's NATS server listens for the other servers (its
+// route). The addresses are needed to check whether those servers are down. It collects until the result's stop is
+// called, and collects nothing if this process embeds no NATS server.
 func watchOthers(cfg Config) *otherRoutes {
 	o := &otherRoutes{stop: func() {}}
 	if cfg.Servers == nil {
@@ -292,9 +304,12 @@ func (o *otherRoutes) route(node string) string {
 	return route
 }
 
-// extendAlone extends the lease if no other server runs. Then no revocation can be stored, and a notifier on another
-// server restarts its wait when its server is back. The notifiers on this server have been waiting all along, so they
-// get a heartbeat first.
+// extendAlone extends a lease that could not be renewed but is still valid, if all other NATS servers of the site are
+// down. This is safe because no revocation can be stored without them.
+//
+// Leases are revoked by notifier services, after a wait. A notifier that uses another server starts that wait again
+// when its server is back. But the notifiers that use this server have been waiting all along. So they first get a
+// heartbeat with the flag Alone, and the lease is extended only once this server has received it.
 func (r *Renewer) extendAlone(ctx context.Context, others *otherRoutes, heartbeat func() (sent bool)) {
 	if r.cfg.Servers == nil || !r.lease.Good() {
 		return

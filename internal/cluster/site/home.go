@@ -70,8 +70,9 @@ func readHome(dir string) (storedHome, error) {
 	return h, nil
 }
 
-// Remember durably records which site a data folder belongs to. If copies is set, it first puts the marker into the
-// folder of the copies. An unchanged record is not rewritten.
+// Remember durably records in a data folder which site the folder belongs to. If copies is set, it first puts a marker
+// file into the subfolder that holds the node's copies. A later start can then tell that subfolder from an empty mount
+// point. An unchanged record is not rewritten.
 func Remember(dir string, s Site, copies bool) error {
 	known, err := readHome(dir)
 	if err != nil {
@@ -91,15 +92,16 @@ func Remember(dir string, s Site, copies bool) error {
 		return err
 	}
 	err = privatefile.Replace(filepath.Join(dir, homeFile), string(text)+"\n")
-	onlyAddsChecksum := h.Home == known.Home // a full disk may do without that
+	onlyAddsChecksum := h.Home == known.Home // then a failed write, as on a full disk, is no error
 	if err != nil && !onlyAddsChecksum {
 		return fmt.Errorf("note which site the data folder belongs to: %w", err)
 	}
 	return nil
 }
 
-// RestoreCopiesMarker writes the marker of the folder of the copies again if it is missing. The caller must know that
-// this folder is on the volume that has the copies.
+// RestoreCopiesMarker recreates the marker file in the subfolder of the data folder dir that holds the node's copies,
+// if the marker once existed and is missing. The marker proves that the subfolder is not just an empty mount point. So
+// the caller must know that the volume with the copies is mounted there.
 func RestoreCopiesMarker(dir string) error {
 	if _, err := os.Lstat(filepath.Join(dir, copiesFolder, copiesMarker)); !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -110,6 +112,8 @@ func RestoreCopiesMarker(dir string) error {
 	return markCopies(dir)
 }
 
+// markCopies creates the subfolder of the data folder dir that holds the node's copies, and writes the marker file that
+// distinguishes the subfolder from an empty mount point.
 func markCopies(dir string) error {
 	id, err := DataID(dir)
 	if err != nil {

@@ -22,8 +22,9 @@ type Evidence struct {
 	Copies int // directories that the folder has copies of
 }
 
-// Examine collects the evidence in a data folder, and changes nothing. It refuses a folder of copies that has lost its
-// marker.
+// Examine reads what a data folder shows about its past: which site it belongs to, and how many copies it holds. It
+// changes nothing. It fails if the subfolder of the copies once had a marker file that is now missing, because the
+// volume with the copies may not be mounted.
 func Examine(dir string) (Evidence, error) {
 	home, err := ReadHome(dir)
 	if err != nil {
@@ -62,11 +63,13 @@ func (e Evidence) site() string {
 	return fmt.Sprintf("the site with copies of %d directories in %s", e.Copies, e.Dir)
 }
 
-// Demand returns an error if a site existed and some of its streams are missing: they would silently be recreated,
-// empty. store names their location in messages, and has reports whether a stream exists.
+// Demand returns an error if a site has existed, but its stream POOLS or DIRECTORIES is missing. Starting would
+// otherwise silently recreate those streams, empty. store names the streams' location in error messages, and has
+// reports whether a stream exists.
 func (e Evidence) Demand(store string, has func(stream string) (bool, error)) error {
-	// An interrupted first start leaves neither evidence nor a stream that is created later. That stream is checked first,
-	// because another process may be creating them all just now.
+	// A first start creates INSTANCES after the other two streams. So if INSTANCES is missing and the data folder shows
+	// no site, the first start was only interrupted. INSTANCES is checked first, because another process may be creating
+	// the streams just now.
 	hasLaterStream, err := has(events.StreamInstances)
 	if err != nil {
 		return err
@@ -120,7 +123,8 @@ func (e Evidence) Join(ctx context.Context, b *bus.Bus, store, name string) (Sit
 	return Identify(ctx, b, name)
 }
 
-// checkSite refuses a NATS that has lost the folder's site, or holds another.
+// checkSite returns an error if the NATS that b is connected to does not hold the data folder's site. It may have lost
+// the site's identity or directories, or hold another site. store names that NATS in error messages.
 func (e Evidence) checkSite(ctx context.Context, b *bus.Bus, store string) error {
 	known, err := Current(ctx, b)
 	switch {

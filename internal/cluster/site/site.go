@@ -116,8 +116,9 @@ func newSite(name string) (Site, error) {
 	return Site{UUID: id, Name: cmp.Or(name, "site-"+id[:6]), Number: number}, nil
 }
 
-// Current returns the site's identity from its NATS; [bus.ErrNotFound] if there is none. It skips a message that is no
-// identity, as every fold does: a user with the right to publish must not be able to keep the site from starting.
+// Current reads the site's identity from its NATS. It returns [bus.ErrNotFound] if there is none. If the latest message
+// on the identity's subject is invalid, Current uses the last valid identity, as all readers of the stream do.
+// Otherwise any user with the right to publish could keep the site from starting.
 func Current(ctx context.Context, b *bus.Bus) (Site, error) {
 	m, err := b.Last(ctx, events.StreamPools, (&events.SiteNumbered{}).Subject())
 	var current Site
