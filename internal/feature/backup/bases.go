@@ -356,7 +356,8 @@ func (s *shipper) tidy(ctx context.Context, to destination, bases []repo.Backup,
 }
 
 // isOld reports whether a backed-up moment is older than the time for which the schedule keeps moments, plus one
-// interval. The age is derived from both the moment's timestamp and its journal position, because a clock may be wrong.
+// interval. So that a wrong clock expires nothing early, the age is at most the time for which the copy has run since
+// the moment's position.
 func (s *shipper) isOld(at events.Position, stamp events.Instant) bool {
 	age := ages.Of(stamp, events.InstantOf(time.Now()), s.opened.Ages.Since(at))
 	return age > s.plan.keep()+s.plan.interval()

@@ -88,8 +88,10 @@ type draft struct {
 	uuid, temporary string // empty until it is created
 }
 
-// Run makes the images, and names them only when all are whole. A cancel ends ctx, whereas opening lasts as long as the
-// directory is open. A cancel does not interrupt the naming, which would leave only some of the images.
+// Run creates the images under temporary names, fills them, and gives them their final names only when all are
+// complete. With an error, the Failure tells the stage and the image. ctx ends when the user cancels, whereas opening
+// lasts as long as the directory is open. The naming uses opening, because a cancellation there would leave only some
+// of the images named.
 func (f *Filler) Run(ctx, opening context.Context, images ...Image) (Failure, error) {
 	drafts := make([]draft, len(images))
 	for i, image := range images {
@@ -121,8 +123,9 @@ func (f *Filler) Run(ctx, opening context.Context, images ...Image) (Failure, er
 	return Failure{}, nil
 }
 
-// create creates the image with its metadata. A cancel does not end the wait for the creation, which might then be
-// logged after the cleanup.
+// create creates an empty image under its temporary name, and sets its metadata. It does nothing if an earlier run has
+// written the image. The creation itself uses opening, which lasts as long as the directory is open, and not the
+// cancellable ctx. Otherwise a cancelled creation could still take effect after the cleanup, and leave an image.
 func (f *Filler) create(ctx, opening context.Context, d *draft) error {
 	if d.Written != "" {
 		// d.temporary stays empty, so that discard keeps the image after a failure: its siblings may already have their names.
@@ -154,7 +157,8 @@ func (f *Filler) create(ctx, opening context.Context, d *draft) error {
 	return nil
 }
 
-// write writes an image's content, unless an earlier run has done so, and then sets its receipt.
+// write writes an image's content, and then sets its receipt: optional metadata that tells a later run that the content
+// is complete. It does nothing if an earlier run has written the image.
 func (f *Filler) write(ctx context.Context, d *draft) error {
 	if d.Written != "" {
 		return nil
@@ -172,7 +176,8 @@ func (f *Filler) write(ctx context.Context, d *draft) error {
 	return operate(ctx, f.Operate, f.Images.SetMetadata, api.MetadataRequest{Image: d.uuid, Key: key, Value: value})
 }
 
-// writeContent returns when the content is safe.
+// writeContent writes an image's content, and returns when that content is durable. If the writing can be repeated, it
+// first tries to bypass the journal, and falls back to ordinary writes.
 func (f *Filler) writeContent(ctx context.Context, d *draft) error {
 	if d.Repeatable && f.Bypass != nil {
 		if done, err := f.Bypass(ctx, d.uuid, d.Write); done || err != nil {
@@ -202,8 +207,8 @@ func (f *Filler) enableFeatures(ctx context.Context, d *draft) error {
 	return nil
 }
 
-// removeSnapshots removes the snapshots that were taken of an image while it was filled, as by a schedule. They may have
-// only a part of its content, and would prevent its removal.
+// removeSnapshots removes all snapshots of a newly filled image. Any snapshot was taken during the filling, for example
+// by a schedule. So it may have only a part of the content, and it would prevent the image's removal.
 func (f *Filler) removeSnapshots(ctx context.Context, name string) error {
 	image, err := f.Find(ctx, name)
 	if err != nil {
@@ -228,7 +233,8 @@ func (f *Filler) name(ctx context.Context, d *draft) error {
 	return operate(ctx, f.Operate, f.Images.Rename, api.ImageNameRequest{Image: d.uuid, NewName: d.Names[0]})
 }
 
-// discard removes the drafts that were created, except those that a user has given a name.
+// discard removes the unfinished images of a failed run, and returns the first error. It spares an image whose names
+// are not just its temporary name from this run, for example because a user has renamed it.
 func (f *Filler) discard(ctx context.Context, drafts []draft) (first error) {
 	for _, d := range drafts {
 		image, err := f.Find(ctx, d.uuid)

@@ -27,7 +27,8 @@ const (
 	countsMax = 100 * stepsMax
 )
 
-// activity serves [api.PastAround].
+// activity serves [api.PastAround]. It reads the journal around a time, and returns the operations of that period and
+// the amount of writes in each step of time.
 func (hm *Manager) activity(ctx context.Context, r api.ActivityRequest, onProgress func(rpc.Progress)) (api.Activity, error) {
 	if r.Span <= 0 || r.Span > activitySpanMax {
 		return api.Activity{}, fault.New(fault.Usage, "the journal is read up to %v before and after a time, not %v", activitySpanMax, r.Span)
@@ -100,7 +101,8 @@ func newActivitySummary(r api.ActivityRequest) *activitySummary {
 	}
 }
 
-// collectNames collects names from the store's jobs, restore points and current state. The newest name wins.
+// collectNames learns the names of images, snapshots and jobs, because most journal entries have only their IDs. It
+// takes them from the store's jobs, its restore points and its current state, in that order, so the newest name wins.
 func (a *activitySummary) collectNames(st *store.Store) {
 	collect := func(images []store.ImageRecord, snapshots []store.SnapshotRecord) {
 		for _, image := range images {
@@ -133,8 +135,8 @@ func (a *activitySummary) collectNames(st *store.Store) {
 	}
 }
 
-// add processes the next batch. inSpan is false for a batch before the span, which may only supply names and start
-// operations.
+// add adds the next batch of journal entries to the summary. inSpan is false for a batch before the requested period.
+// Such a batch is not counted, but it may name images, or start an operation that finishes within the period.
 func (a *activitySummary) add(b *events.Batch, inSpan bool) {
 	for i, entry := range b.Entries {
 		switch e := entry.Event.(type) {
@@ -157,7 +159,7 @@ func (a *activitySummary) add(b *events.Batch, inSpan bool) {
 	}
 }
 
-// count adds a change of data to the totals of its step, and ignores other events.
+// count adds a write, a discard or a zeroing to the totals of the time step that contains at. It ignores other events.
 func (a *activitySummary) count(e events.Event, position events.Position, at events.Instant) {
 	image, _, length, changes := events.Range(e)
 	if !changes {
@@ -209,8 +211,8 @@ func (a *activitySummary) imagesOf(intent events.Event, position events.Position
 	return store.ImagesOf(intent)
 }
 
-// result selects the requested image's activity. That is possible only at the end, because an entry may give an image's
-// former name after its writes.
+// result returns the summary, limited to the requested image if there is one. The filter can be applied only after all
+// entries were read, because a later entry, such as a rename, may reveal that an image had the requested name.
 func (a *activitySummary) result(directory events.DirectoryName) (api.Activity, error) {
 	out := api.Activity{Minutes: []api.Minute{}, Operations: []api.Operation{}}
 	selected := func(image events.ImageID) bool { return a.image == "" || a.selected[image] }

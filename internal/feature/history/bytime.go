@@ -19,8 +19,9 @@ type stretch struct {
 	end  ages.Setback // that of the last stretch has only a position
 }
 
-// stretches divides the journal at each setback, a place where its times go back, if the repeated times overlap those
-// from earliest to latest.
+// stretches splits the journal into parts in which the times from earliest to latest can be searched. Timestamps can
+// jump backwards, for example after a clock was set back, so that some times occur twice. The journal is split at each
+// such jump (a setback) whose repeated times overlap the range. Without such a jump, the result is one part.
 func (hm *Manager) stretches(ctx context.Context, earliest, latest events.Instant) (all []stretch, _ error) {
 	begins, err := hm.copy.Applier.LogStart(ctx)
 	var from events.Position
@@ -43,9 +44,11 @@ type candidate struct {
 	highest events.Instant // the time at the end of its stretch
 }
 
-// chooseByTime returns the index of the candidate that a time means. That is normally the last by position. But if a clock
-// was slow for a while and then jumped forward, its stretch has skipped both the time and the rest of an earlier stretch.
-// The earlier stretch then wins if its change is nearer to the time.
+// chooseByTime picks the journal position that a requested time means, when the journal's timestamps jump backwards.
+// all has one candidate for each stretch between such jumps, in journal order, and the result is an index into all.
+// Normally the last candidate wins. But a clock that was slow and then jumped forward has skipped the requested time,
+// and also the rest of an earlier stretch's times. That earlier stretch then wins if its candidate is nearer to the
+// requested time.
 func chooseByTime(all []candidate) int {
 	chosen := len(all) - 1
 	for i := chosen - 1; i >= 0; i-- {
@@ -58,9 +61,10 @@ func chooseByTime(all []candidate) int {
 	return chosen
 }
 
-// positionAt returns the position of the last change up to a time, and [api.ResolvedPoint.ClockNote].
+// positionAt returns the position of the last change up to a time. If the journal's timestamps jump backwards around
+// that time, several positions may fit. note then explains that to the user, and names the other positions.
 func (hm *Manager) positionAt(ctx context.Context, when events.Instant) (_ events.Position, note string, _ error) {
-	if err := hm.copy.Applier.Sync(ctx); err != nil { // writes acknowledged from a front log may not be in the stream yet
+	if err := hm.copy.Applier.Sync(ctx); err != nil { // some acknowledged writes may not be in the journal's stream yet
 		return 0, "", err
 	}
 	stretches, err := hm.stretches(ctx, when, when)
@@ -97,7 +101,8 @@ func (hm *Manager) positionAt(ctx context.Context, when events.Instant) (_ event
 	return all[chosen].Position, note, nil
 }
 
-// candidateIn returns the last message of a stretch up to a time, or [applier.ErrTrimmed] if the journal has none.
+// candidateIn finds the last message up to a time within s, a stretch of the journal between backward jumps of its
+// timestamps. It returns [applier.ErrTrimmed] if the journal has no such message.
 func (hm *Manager) candidateIn(ctx context.Context, s stretch, when events.Instant) (candidate, error) {
 	sequence, err := applier.LocateTime(ctx, hm.copy.Journal, s.from, s.end.Position, when)
 	if err != nil {
@@ -119,7 +124,9 @@ func (hm *Manager) candidateIn(ctx context.Context, s stretch, when events.Insta
 	return c, nil
 }
 
-// readBetween calls each for the messages from earliest to latest, and for the one before those of each stretch.
+// readBetween calls each for the journal's messages with times from earliest to latest. If timestamps jump backwards,
+// several stretches of the journal may have such messages. In each stretch, the reading begins with the last message up
+// to earliest, so each may also get one older message.
 func (hm *Manager) readBetween(ctx context.Context, earliest, latest events.Instant, each func(events.JournalMessage) error) error {
 	stretches, err := hm.stretches(ctx, earliest, latest)
 	if err != nil {
@@ -145,8 +152,9 @@ func (hm *Manager) readBetween(ctx context.Context, earliest, latest events.Inst
 	return nil
 }
 
-// sequencesIn returns the sequences of a stretch's last messages up to earliest and up to latest. If the stretch has none
-// up to earliest, first is that of its first message in the journal.
+// sequencesIn returns the stream sequences of the messages to read in s, a stretch of the journal, for the times from
+// earliest to latest. first is the last message up to earliest, or else the stretch's first message that the journal
+// still has. last is the last message up to latest.
 func (hm *Manager) sequencesIn(ctx context.Context, s stretch, earliest, latest events.Instant) (first, last uint64, err error) {
 	log := hm.copy.Journal
 	if last, err = applier.LocateTime(ctx, log, s.from, s.end.Position, latest); err != nil {

@@ -54,9 +54,10 @@ type Manager struct {
 // NewManager returns the manager of a copy's history.
 func NewManager(c *host.Copy) *Manager { return &Manager{copy: c} }
 
-// Feature returns the history as a feature. c describes the same copy. The primary passes record, which journals the
-// setting and dropping of restore points, and its handlers of changes. A replica passes nil: it follows the journal, and
-// drops restore points early only when its own disk is full.
+// Feature returns the host feature that maintains the copy's history and answers requests about it. c describes the
+// same copy. A primary passes record, which journals the setting and dropping of restore points, and in changes its
+// handlers of the requests that change the history. A replica passes a nil record: it follows the primary's entries,
+// and drops restore points early only when its own disk is full.
 func (hm *Manager) Feature(stage host.Stage, c host.Catalog, record Record, changes ...rpc.Handler) host.Feature {
 	return host.Feature{
 		Stage:    stage,
@@ -109,8 +110,8 @@ func (hm *Manager) handlers(c host.Catalog) []rpc.Handler {
 	}
 }
 
-// Info describes the current history, including the bytes that its marks hold. Those bytes do not count towards the
-// limits of a history.
+// Info describes the copy's retained history. Unlike the periodic status, it includes the space that named restore
+// points (marks) hold. That space does not count towards the history's limits.
 func (hm *Manager) Info(ctx context.Context) (api.RetainedHistory, error) {
 	r, err := hm.retention(ctx)
 	out := hm.describe(r)
@@ -127,7 +128,8 @@ func (hm *Manager) Info(ctx context.Context) (api.RetainedHistory, error) {
 	return out, err
 }
 
-// retention gathers the copy's current restore points, limits and journal bounds.
+// retention gathers what is needed to decide which restore points to set and drop: the copy's unnamed restore points,
+// the history's limits, the free space, and the range of the journal.
 func (hm *Manager) retention(ctx context.Context) (r retention, err error) {
 	c := hm.copy
 	copying := !c.Store.Complete() // read first, because a sync may end in the meantime
@@ -243,7 +245,9 @@ func (hm *Manager) StartedOr(other <-chan struct{}) (either <-chan struct{}, sto
 	return wait.Either(hm.started.Watch(), other)
 }
 
-// followerStarts returns the starts of the copy's followers, except those at one site.
+// followerStarts returns the start of each follower of the copy: the position after which the follower needs a restore
+// point, because it cannot replay from earlier ones. It leaves out the followers at the site except, which may be
+// empty.
 func (hm *Manager) followerStarts(except string) []events.Position {
 	all := hm.copy.Dir.Service.Followers.Positions.Starts(hm.copy.Dir.ID, except)
 	if copied := hm.copied.Load(); copied != 0 {
@@ -252,8 +256,10 @@ func (hm *Manager) followerStarts(except string) []events.Position {
 	return all
 }
 
-// Starts returns the starts that a replica reports to its source. The primary sets and retains a restore point for
-// each, so that the replica and its followers have one to begin with. Without a history there are none.
+// Starts returns the positions that a replica reports to its source, which is at the site followed. There is one
+// position for the replica, and one for each of its own followers. Such a copy can replay its journal only from a
+// restore point after its position, so the primary sets and retains a restore point there. The result is empty if the
+// directory keeps no history.
 func (hm *Manager) Starts(ctx context.Context, followed string) (events.HistoryStarts, error) {
 	if keep, _, _ := hm.copy.Store.RestorePoints().Points(); keep.Keep == 0 {
 		return "", nil
@@ -265,8 +271,8 @@ func (hm *Manager) Starts(ctx context.Context, followed string) (events.HistoryS
 	return events.HistoryStartsOf(append(hm.followerStarts(followed), r.start())), nil
 }
 
-// Check is one round of maintenance. It updates the history's status, raises or clears the space alarm, and
-// sets and drops the restore points that are due.
+// Check does one round of the history's maintenance. It updates the status, raises or clears the space alarm, and sets
+// and drops the restore points that are due. record journals those changes at a primary, and is nil at a replica.
 func (hm *Manager) Check(ctx context.Context, record Record) error {
 	hm.checkMu.Lock()
 	defer hm.checkMu.Unlock()
@@ -298,6 +304,7 @@ func (hm *Manager) Check(ctx context.Context, record Record) error {
 
 	if record == nil {
 		// A replica follows the primary's entries, and drops points by itself only when its own disk is full.
+		// Zero means no configured limit, so only the disk's space counts.
 		r.keep.KeepBytes = 0
 		excess := r.excessPoints()
 		if excess == 0 {
@@ -387,8 +394,9 @@ func (r retention) oldestUsable() *store.RestorePoint {
 	return nil
 }
 
-// start returns the copy's start: the position after which its first usable restore point lies, or will lie. Each copy
-// has its own, because its journal may begin later than the primary's.
+// start returns the position after which this copy's oldest usable restore point lies, or will lie once there is one. A
+// restore point is usable if the journal can be replayed from it. The position differs between copies, because a
+// replica's journal may begin later than the primary's.
 func (r retention) start() events.Position {
 	if i := slices.Index(r.points, r.oldestUsable()); i > 0 {
 		return max(r.begins, r.points[i-1].Position)
@@ -396,8 +404,8 @@ func (r retention) start() events.Position {
 	return r.begins
 }
 
-// startsIn reports whether some copy's start lies in [from, to): it can replay from a restore point at to, and not
-// from one at from.
+// startsIn reports whether this copy or a follower has its start (see [retention.start]) in [from, to). Such a copy can
+// replay the journal from a restore point at to, but not from a restore point at from.
 func (r retention) startsIn(from, to events.Position) bool {
 	within := func(start events.Position) bool { return from <= start && start < to }
 	return within(r.start()) || slices.ContainsFunc(r.followers, within)
@@ -425,8 +433,9 @@ func (r retention) capacity() uint64 {
 	return min(r.keep.KeepBytes, disk)
 }
 
-// alarmOn reports whether the space alarm should be on; was is its current state. It starts at four fifths of the
-// capacity and ends below half, so that dropping points for space does not clear it.
+// alarmOn reports whether the history's space alarm should be on. The parameter was says whether it is on now. The
+// alarm begins at four fifths of the capacity, and ends only below half, so that dropping restore points for lack of
+// space does not clear it.
 func (r retention) alarmOn(was bool) bool {
 	if was {
 		return len(r.points) > 0 && r.bytes() >= r.capacity()/2
@@ -434,7 +443,8 @@ func (r retention) alarmOn(was bool) bool {
 	return len(r.points) > 0 && r.bytes() >= r.capacity()/5*4
 }
 
-// pointDue reports whether a restore point is to be set now.
+// pointDue reports whether a new restore point should be set now. In general it should if enough time has passed, or
+// enough was written, since the newest restore point.
 func (r retention) pointDue() bool {
 	if r.keep.Keep == 0 {
 		return false
@@ -443,7 +453,7 @@ func (r retention) pointDue() bool {
 		return true
 	}
 	last := r.points[len(r.points)-1]
-	age := max(r.now.Sub(last.Time), r.ranSince(last.Position)) // either clock may ask for a point
+	age := max(r.now.Sub(last.Time), r.ranSince(last.Position)) // by the wall clock or by the running time, whichever is more
 	bytes := r.bytesSince(last)
 	aged := age >= r.keep.Keep/pointParts
 	spaced := age >= pointIntervalMin
@@ -452,7 +462,7 @@ func (r retention) pointDue() bool {
 	case last.Position <= r.begins, r.startsIn(last.Position, r.head.Position+1):
 		return true // this copy or a follower cannot replay from the newest point
 	case r.retainsGarbage && (aged || (spaced && full)):
-		return true // the newest point is never dropped, and there may be no further write
+		return true // the newest point holds removed data, and can be dropped only once there is a newer point
 	case bytes <= bookkeepingBytes:
 		return false
 	}
@@ -461,8 +471,9 @@ func (r retention) pointDue() bool {
 	return fillsPart || aged || (spaced && slowToReplay)
 }
 
-// excessPoints returns how many of the oldest restore points must be dropped for space. It assumes that layers shrink
-// in proportion to the journal.
+// excessPoints returns how many of the oldest restore points must be dropped for the history to fit its capacity. It
+// never counts the newest point. As an estimate, it assumes that the history's whole size, including the layers that
+// the points hold, shrinks in proportion to the journal that remains.
 func (r retention) excessPoints() (n int) {
 	bytes := float64(r.bytes())
 	capacity := float64(r.capacity())
@@ -480,8 +491,9 @@ func (r retention) excessPoints() (n int) {
 	return min(n, newest)
 }
 
-// obsolete returns the restore points to drop, oldest first: for space, for age, and to thin them out. Thinning keeps a
-// point that ends a restore, or that is some copy's first usable one.
+// obsolete returns the positions of the restore points to drop, oldest first: those that do not fit the space, those
+// that are too old, and those that lie needlessly close to their neighbours. For the last reason it never drops a point
+// that ends a restore, or that is the first from which some copy can replay the journal.
 func (r retention) obsolete() (drop []events.Position) {
 	// A point expires only when the next one is old enough, so that the history covers all the time to keep.
 	expired := r.excessPoints()

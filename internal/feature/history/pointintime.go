@@ -21,8 +21,9 @@ import (
 // clockSkewMax is how far in the future a time may be and still mean the present. The caller has its own clock.
 const clockSkewMax = 5 * time.Second
 
-// Find resolves a point in time to a position, if the copy can reach it. The zero m means the present, for which an
-// owner first recalls its clients' cached writes. c describes the same copy.
+// Find resolves a point in time to a journal position, and fails if the copy cannot rebuild the state at that position.
+// A zero m means the present. For the present, an owner first recalls its clients' leases, so that their cached writes
+// are included. c describes the same copy.
 func (hm *Manager) Find(ctx context.Context, c host.Catalog, m api.PointInTime) (api.ResolvedPoint, error) {
 	if m == (api.PointInTime{}) && c.RecallLeases != nil {
 		release, err := c.RecallLeases(ctx)
@@ -48,7 +49,9 @@ func (hm *Manager) Find(ctx context.Context, c host.Catalog, m api.PointInTime) 
 // timeForms has examples for the error about an unknown mark. A time in an unknown form is taken for a mark's name.
 const timeForms = "14:03, 'yesterday 14:03', '2026-12-18 14:03' or '10m ago'"
 
-// positionOf resolves a mark's name, a position, a time or the present. It does not check that the result is reachable.
+// positionOf returns the journal position that m means. m has the name of a restore point (a mark), a position or a
+// time, or is zero for the present. clockNote warns if a time is ambiguous because clocks disagreed. positionOf does
+// not check that the copy can rebuild the state at the position.
 func (hm *Manager) positionOf(ctx context.Context, c host.Catalog, m api.PointInTime) (_ events.Position, clockNote string, _ error) {
 	switch {
 	case m.Mark != "":
@@ -86,7 +89,9 @@ type replayPath struct {
 	bytes       uint64         // approximate size of the messages
 }
 
-// pathTo plans the replay to a position, and may sync the journal. It refuses a position in the middle of a restore.
+// pathTo plans how to rebuild the directory's state at a position: from which restore point to start, and which journal
+// messages to replay. It may sync the journal. It fails if the history does not reach the position, or if the position
+// is in the middle of a restore.
 func (hm *Manager) pathTo(ctx context.Context, position events.Position) (path replayPath, err error) {
 	c := hm.copy
 	path.point = host.PointBefore(c.Store, position)
@@ -167,7 +172,8 @@ func (hm *Manager) explainUnreachable(ctx context.Context, why error) error {
 		name, primary.Command("history", "set", primary.NameOf(name), "--keep", "48h"))
 }
 
-// Fork returns the directory as it was at a position, for a new store in folder. The caller must discard the fork.
+// Fork rebuilds the directory as it was at a position, as the content of a new store in folder. It also returns the
+// time of that position. The caller must discard the fork.
 func (hm *Manager) Fork(
 	ctx context.Context, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress),
 ) (*store.Fork, events.Instant, error) {
@@ -190,7 +196,8 @@ func (hm *Manager) Fork(
 	return fork, path.time, err
 }
 
-// replay makes a fork at the path's restore point, and replays the journal into it up to a position.
+// replay rebuilds the directory's state at a position as a fork, the content of a new store in folder. It starts from
+// the restore point of path, and applies the journal's messages up to the position.
 func (hm *Manager) replay(
 	ctx context.Context, path replayPath, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress),
 ) (*store.Fork, error) {
@@ -250,7 +257,8 @@ func (hm *Manager) read(ctx context.Context, first, last uint64, each func(event
 	})
 }
 
-// clone serves [api.PastClone].
+// clone serves [api.PastClone]. It builds the store of a new directory, either from one image's snapshot or from the
+// whole directory as it was at a position.
 func (hm *Manager) clone(ctx context.Context, r api.PastCloneRequest, onProgress func(rpc.Progress)) (api.Nothing, error) {
 	d := hm.copy.Dir
 	return api.Nothing{}, BuildClone(d.Service, d.Name.String(), r, diskspace.Data, func(folder string, id store.Identity) error {
@@ -265,8 +273,9 @@ func (hm *Manager) clone(ctx context.Context, r api.PastCloneRequest, onProgress
 	})
 }
 
-// BuildClone checks a request for a clone of the directory called source, and lets build make the clone's store. An
-// existing clone counts as success, because the reply to an earlier request may have been lost.
+// BuildClone checks a request to clone the directory called source, and calls build to make the clone's store in a new
+// folder. use says which limit of disk space applies. If the folder exists already, BuildClone succeeds without
+// building, because the reply to an earlier request may have been lost.
 func BuildClone(
 	s *host.Service, source string, r api.PastCloneRequest, use diskspace.Use, build func(folder string, id store.Identity) error,
 ) error {

@@ -57,7 +57,8 @@ func (o *Owner) Feature() host.Feature {
 	return f
 }
 
-// isUnused reports whether all images have only temporary names.
+// isUnused reports whether the directory has no finished image: each image has only the temporary name of an import or
+// a restore.
 func (o *Owner) isUnused() bool {
 	hasFinalName := func(i store.ImageInfo) bool { return len(i.Names) > 1 || !o.cfg.IsTemporary(i.Name) }
 	return !slices.ContainsFunc(o.cfg.Copy.Store.Images(), hasFinalName)
@@ -72,7 +73,10 @@ func errJournal(why string) error {
 	return fault.New(fault.Busy, "the directory needs its journal: %s", why)
 }
 
-// standbys returns the nodes of all other copies, or an error if anything else would need the content in the journal.
+// standbys checks that an image's content may bypass the journal as a parcel, and returns the nodes of the standbys
+// that must receive it. It fails if anything depends on finding the content in the journal: another site, a retained
+// history, or a job. It also fails unless the directory is to have at least two masters, and has at least that many
+// copies.
 func (o *Owner) standbys() (nodes []string, _ error) {
 	dir := o.cfg.Copy.Dir
 	site := dir.Service.Node.Site
@@ -96,7 +100,8 @@ func (o *Owner) standbys() (nodes []string, _ error) {
 	return nodes, dir.RequireRevision(events.RevisionParcels, "parcels")
 }
 
-// begin answers [api.ParcelBegin]. It changes nothing.
+// begin answers [api.ParcelBegin]. It checks that the image may be filled by a parcel, and returns a new parcel's
+// description with the standbys that must receive it. It changes nothing.
 func (o *Owner) begin(_ context.Context, r api.ImageRequest) (plan api.ParcelPlan, err error) {
 	image, ok := o.cfg.Copy.Store.Lookup(r.Image)
 	switch {
@@ -110,7 +115,8 @@ func (o *Owner) begin(_ context.Context, r api.ImageRequest) (plan api.ParcelPla
 	return plan, err
 }
 
-// step answers [api.ParcelStep], and tells the sender early if the commit would be refused.
+// step answers [api.ParcelStep] for the owner's own copy. At the sender's periodic keep-alive step, it also checks that
+// a parcel is still allowed, so that the sender learns early if the commit would be refused.
 func (o *Owner) step(ctx context.Context, r api.ParcelStepRequest) (none api.Nothing, _ error) {
 	if _, err := o.standbys(); err != nil && r.Step == api.ParcelKeep {
 		return none, err
@@ -118,7 +124,9 @@ func (o *Owner) step(ctx context.Context, r api.ParcelStepRequest) (none api.Not
 	return o.receiver.step(ctx, r)
 }
 
-// commit answers [api.ParcelCommit]. It relies on what the copies answer, and not on the sender.
+// commit answers [api.ParcelCommit]. It has every copy seal the parcel, which means to confirm that all data have
+// arrived and to sync them. So it does not rely on the sender's word. Then it logs the entry that gives the parcel to
+// the image.
 func (o *Owner) commit(ctx context.Context, p api.Parcel) (none api.Nothing, _ error) {
 	if image, ok := o.cfg.Copy.Store.Image(p.Image); !ok || image.ObjectSize() != p.ObjectSize {
 		return none, fault.New(fault.NotFound, "there is no image for the parcel")
@@ -154,8 +162,9 @@ func (o *Owner) setCommitting(to bool) {
 	o.committing = to
 }
 
-// Guard returns f with a Register that refuses all followers during a commit. It also refuses other sites while parcels
-// arrive, as long as the directory has nothing else to protect.
+// Guard wraps f so that new followers of the journal are refused while a parcel is being committed, because they would
+// lack that parcel. Followers at other sites are also refused while parcels arrive and the directory has no finished
+// image, because they would force the remaining images through the journal.
 func (o *Owner) Guard(f source.Followers) source.Followers { return guard{f, o} }
 
 type guard struct {
@@ -163,7 +172,8 @@ type guard struct {
 	owner *Owner
 }
 
-// Register implements [source.Followers]. It refuses a follower that has to wait for a parcel; see [Owner.Guard].
+// Register implements [source.Followers]. It refuses every new follower while a parcel is being committed, because that
+// follower would lack the parcel. It also refuses another site while the directory's first images arrive as parcels.
 func (g guard) Register(ctx context.Context, f events.PositionCommitted) error {
 	o := g.owner
 	dir := o.cfg.Copy.Dir

@@ -57,7 +57,8 @@ func finishMessage(message []byte, number uint64) {
 	binary.BigEndian.PutUint32(message, record.Checksum(0, message[4:]))
 }
 
-// eachWrite checks that a message is intact and has the given number, and passes on its writes.
+// eachWrite decodes a data message of a parcel, and calls write for each write in it. It fails if the message is
+// damaged, or does not have the expected number, which means that a message was lost.
 func eachWrite(message []byte, number uint64, write func(data []byte, offset uint64) error) error {
 	if len(message) < messageHeadBytes {
 		return errMessage(number)
@@ -87,7 +88,8 @@ func errMessage(number uint64) error {
 	return fault.New(fault.Corrupt, "message %d was lost or damaged", number)
 }
 
-// stepAll has the owner's copy and all standbys take a step.
+// stepAll sends a step of a parcel's protocol (open, keep alive, seal or drop) to the owner's copy and to all standbys
+// of the plan at once. It waits for all answers, and returns the first error.
 func stepAll(ctx context.Context, nc *nats.Conn, id events.DirectoryID, plan api.ParcelPlan, step api.ParcelVerb) error {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()

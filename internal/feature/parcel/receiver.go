@@ -80,7 +80,8 @@ func errGone() error {
 	return fault.New(fault.NotFound, "a copy was closed, or has given up what it had received")
 }
 
-// step answers [api.ParcelStep].
+// step answers [api.ParcelStep]. It passes the step to the goroutine that receives the parcel (the delivery). The steps
+// that open the parcel or keep it alive return at once. The steps that seal or drop it wait for the delivery's result.
 func (r *Receiver) step(_ context.Context, request api.ParcelStepRequest) (none api.Nothing, _ error) {
 	d := r.find(request)
 	if d == nil {
@@ -101,7 +102,8 @@ func (r *Receiver) step(_ context.Context, request api.ParcelStepRequest) (none 
 	return none, d.err
 }
 
-// find returns the delivery that a request is about or opens, or nil.
+// find returns the delivery (the receiving of one parcel) that a request is about. For a request that opens a new
+// parcel, it starts the delivery. It returns nil if there is no delivery and none can be started.
 func (r *Receiver) find(request api.ParcelStepRequest) *delivery {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -124,7 +126,10 @@ func (r *Receiver) find(request api.ParcelStepRequest) *delivery {
 	return d
 }
 
-// receive stores a parcel, until a step or the first error ends that. It takes no step before it has subscribed.
+// receive writes the data messages of a parcel to the store as they arrive, and handles the sender's steps. It reports
+// true if the sender has sealed the parcel, which makes the complete parcel durable. It gives up at the first error, or
+// if the sender drops the parcel or falls silent. It subscribes to the data before it accepts the first step, so a
+// sender whose opening step was answered loses no message.
 func (r *Receiver) receive(p api.Parcel, steps <-chan api.ParcelStepRequest) (sealed bool, err error) {
 	s := r.copy.Dir.Service
 	defer s.Parcels.Add(-1)
@@ -174,7 +179,8 @@ func (r *Receiver) receive(p api.Parcel, steps <-chan api.ParcelStepRequest) (se
 	return false, err
 }
 
-// write stores and answers a message, as background work.
+// write stores the writes of one data message in the parcel, and answers the sender with nothing or with the error's
+// text. number is the expected number of the message. write fails if the disk has no room for background work.
 func (r *Receiver) write(parcel *store.Parcel, m *nats.Msg, number uint64) error {
 	s := r.copy.Dir.Service
 	err := s.Space.FitsBackground(uint64(len(m.Data)))

@@ -35,8 +35,9 @@ type Sender struct {
 	GaveUp func(cause error)
 }
 
-// Fill tries to give an empty image the content that write writes. If done is false and there is no error, the caller has
-// to write the same content through the journal. An error is that of ctx, or one of write's own.
+// Fill tries to fill an empty image by a parcel, with the content that write produces. If done is false and there is no
+// error, no parcel was possible or it has failed, and the caller must write the same content through the journal.
+// Failures of the parcel are not returned: an error comes from ctx or from write.
 func (s Sender) Fill(ctx context.Context, image string, write func(context.Context, nbd.Device) error) (done bool, err error) {
 	beginning, cancel := context.WithTimeout(ctx, beginTimeout)
 	defer cancel()
@@ -52,7 +53,7 @@ func (s Sender) Fill(ctx context.Context, image string, write func(context.Conte
 
 	dropping, cancel := context.WithTimeout(context.WithoutCancel(ctx), dropTimeout)
 	defer cancel()
-	_ = s.step(dropping, plan, api.ParcelDrop) // see dropTimeout
+	_ = s.step(dropping, plan, api.ParcelDrop) // if this fails, the copies drop the parcel by themselves after a timeout
 	if ctx.Err() != nil {
 		return false, ctx.Err()
 	}
@@ -63,7 +64,9 @@ func (s Sender) step(ctx context.Context, plan api.ParcelPlan, step api.ParcelVe
 	return stepAll(ctx, s.Conn, s.Directory, plan, step)
 }
 
-// send is [Sender.Fill] for a parcel that all copies have opened.
+// send streams the content that write produces to all copies, which must have opened the parcel, and then commits the
+// parcel. It reports whether the commit has succeeded. A failure of the parcel goes to s.GaveUp and is not returned, so
+// that the caller falls back to the journal. An error of write itself is returned.
 func (s Sender) send(ctx context.Context, plan api.ParcelPlan, write func(context.Context, nbd.Device) error) (done bool, _ error) {
 	answers, err := s.Conn.SubscribeSync(s.Conn.NewInbox())
 	if err != nil {
@@ -130,7 +133,8 @@ func (d *device) Write(_ context.Context, p []byte, off uint64, _ bool, done fun
 	done(context.Cause(d.ctx))
 }
 
-// publish sends the next message, and waits until at most pending answers are missing. An error fails the parcel.
+// publish sends the buffered writes to all copies as one message. It then waits until no more than pending answers are
+// outstanding. After an error, it cancels the whole parcel.
 func (d *device) publish(pending int) {
 	finishMessage(d.message, d.plan.Messages)
 	err := d.Conn.PublishRequest(d.plan.Subject(d.Directory), d.answers.Subject, d.message)

@@ -68,8 +68,8 @@ func (sv *Service) NewDirectory(d *host.Directory) *Directory {
 	return &Directory{Scrubber: New(own), local: New(local)}
 }
 
-// Lead returns the feature of the owner's copy, which runs the scrubs of all copies at this site. Only a primary has the
-// content of local images.
+// Lead returns the host feature for the owner's copy, which runs the scrubs of all copies at this site. primary says
+// whether the directory is primary here. Only then does a scrub include the content of local images.
 func (d *Directory) Lead(own *host.Copy, primary bool) host.Feature {
 	c := hosted{own, d}
 	return host.Feature{
@@ -105,7 +105,9 @@ type hosted struct {
 	scrubs *Directory
 }
 
-// lead runs the owner's scrubber until ctx ends. For a replica or a clone it also follows the scrubs of the sources.
+// lead runs the owner's scrubber, which directs the scrubs of all copies at this site, until ctx ends. A replica or a
+// clone may have copied wrong blocks from its source. So for those, lead also watches the sources, and has a scrub
+// started after a source has repaired blocks.
 func (c hosted) lead(ctx context.Context, primary bool) {
 	var following sync.WaitGroup
 	defer following.Wait()
@@ -125,7 +127,9 @@ func (c hosted) lead(ctx context.Context, primary bool) {
 	})
 }
 
-// repairedAtSources returns the latest [api.ScrubStatus.Repaired] of the peers of a replica, and of the parent of a clone.
+// repairedAtSources returns when a source of this copy last repaired blocks, or zero if none reports a repair. The
+// sources are a replica's peers, and the directory from which a clone was made. A source that does not answer is
+// ignored.
 func (c hosted) repairedAtSources(ctx context.Context, primary bool) (ended events.Instant) {
 	var sources []*repair.Source
 	if !primary {
@@ -146,7 +150,8 @@ func (c hosted) repairedAtSources(ctx context.Context, primary bool) (ended even
 	return ended
 }
 
-// checkTrusted returns an error unless exactly one copy of the directory has the given name.
+// checkTrusted validates the name of the copy that an operator wants a scrub to trust where copies differ. It fails
+// unless exactly one node of this site, or one peer, has a copy under that name.
 func (c hosted) checkTrusted(name string) error {
 	names := []string{c.Dir.Service.Node.Name}
 	for _, other := range slices.Concat(c.Repairs.Others.Site(), c.Repairs.Others.Peers()) {
@@ -175,13 +180,15 @@ func memberOf(standby *repair.Source) Member {
 	}}
 }
 
-// uncounted hides the repairs of the mirrored store from that of the local images, with which it shares one total.
+// uncounted reports no repairs. The store of local images shares its count of repairs with the directory's mirrored
+// store, so without this wrapper both would report the same repairs.
 type uncounted struct{ Repairs }
 
 // Total returns zero, because local images have no other copy.
 func (uncounted) Total() uint64 { return 0 }
 
-// damagedRanges describes the first damaged ranges, under the names that nameOf gives their images.
+// damagedRanges returns a text for each of the copy's first [rangesMax] unreadable ranges. nameOf converts an image's
+// name in the store to the name that users know.
 func (c hosted) damagedRanges(nameOf func(string) string) (texts []string) {
 	ranges := c.Repairs.Describe().Unreadable
 	for _, u := range ranges[:min(len(ranges), rangesMax)] {
@@ -191,7 +198,7 @@ func (c hosted) damagedRanges(nameOf func(string) string) (texts []string) {
 	return texts
 }
 
-// scrubbed returns the copy as a pass sees it.
+// scrubbed returns the operations that a scrub needs on this copy: checking, repairing and comparing its blocks.
 func (c hosted) scrubbed() *Copy {
 	return &Copy{
 		Blocks:       c.Store.Integrity(),
@@ -239,16 +246,17 @@ func (c hosted) startHandler(primary bool) rpc.Handler {
 				return api.Job{}, err
 			}
 		}
-		if primary { // a replica may apply with a delay
+		if primary { // store the acknowledged writes first; a replica may delay them on purpose, so it does not wait
 			draining, cancel := context.WithTimeout(ctx, drainTimeout)
 			defer cancel()
-			_ = c.Applier.Drain(draining) // the rest is left to the next scrub
+			_ = c.Applier.Drain(draining) // writes that are not stored in time are checked by the next scrub
 		}
 		return c.scrubs.Start(ctx, r)
 	})
 }
 
-// describe adds how much is proven, the last result and the open job to an owner's status.
+// describe adds the state of scrubs to an owner's status: the last result, the open job, and how many stored bytes are
+// proven. A block is proven if it has a checksum that is not just provisional.
 func (c hosted) describe(s *api.Status) {
 	s.Scrub = &api.ScrubStatus{Corrected: c.Store.Integrity().Corrected()}
 	for _, stored := range []*host.Copy{c.Copy, c.scrubs.openLocal.Load()} {

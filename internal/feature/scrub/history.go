@@ -72,7 +72,8 @@ func (h history) newest() jobRecord {
 // nextRevision increases even if the clock goes back.
 func (h history) nextRevision(now events.Instant) events.Instant { return max(now, h.Revision+1) }
 
-// with adds a job, or replaces the newest if it has that number.
+// with returns the history with the job j added as the newest, and with a new revision. If the newest job has j's
+// number, j replaces it. Only the last [jobsMax] jobs are kept.
 func (h history) with(j jobRecord, now events.Instant) history {
 	earlier := h.Jobs
 	if h.newest().Number == j.Number {
@@ -84,7 +85,8 @@ func (h history) with(j jobRecord, now events.Instant) history {
 	return h
 }
 
-// begin adds a job, by default of a new round. No job may be open.
+// begin returns the history with j added as a new scrub job. Unless j names a round, it gets a new round, which makes
+// every copy read all its blocks again. No other job may be open.
 func (h history) begin(j jobRecord, now events.Instant) history {
 	j.Number = h.newest().Number + 1
 	if j.Round == 0 {
@@ -94,7 +96,8 @@ func (h history) begin(j jobRecord, now events.Instant) history {
 	return h.with(j, now)
 }
 
-// end ends the open job.
+// end returns the history with its open scrub job ended. It also moves the times from which the next automatic scrub is
+// scheduled, unless the job has only caught up a copy that an earlier job missed.
 func (h history) end(ending events.JobEnding, why string, result *api.ScrubResult, now events.Instant) history {
 	j := h.newest()
 	j.Ending = ending
@@ -115,8 +118,9 @@ func (h history) end(ending events.JobEnding, why string, result *api.ScrubResul
 	return h.with(j, now)
 }
 
-// request returns the history after an operator has asked for a scrub. The request joins and resumes an open job that was
-// requested too. It replaces an automatic job, and any job if it names a trusted copy.
+// request returns the history after an operator has asked for a scrub. If a requested scrub is open, the request joins
+// that job and resumes it. If an automatic scrub is open, the request cancels it and begins a new job. A request that
+// names a copy to trust replaces any open job.
 func (h history) request(r api.ScrubRequest, now events.Instant) history {
 	if j := h.newest(); j.open() && (j.Automatic || r.Trust != nil) {
 		h = h.end(events.JobCancelled, "a requested scrub has replaced it", nil, now)
@@ -132,7 +136,8 @@ func (h history) request(r api.ScrubRequest, now events.Instant) history {
 	return h.with(j, now)
 }
 
-// control applies a verb to the open job.
+// control returns the history after the open scrub job was cancelled, paused, resumed or given a new bandwidth, as r
+// says.
 func (h history) control(r api.JobVerbRequest, now events.Instant) history {
 	j := h.newest()
 	switch r.Verb {
@@ -146,8 +151,9 @@ func (h history) control(r api.JobVerbRequest, now events.Instant) history {
 	return h.with(j, now)
 }
 
-// followUp returns the job for a copy that the newest job has missed. The other copies make a new pass only if that copy
-// may settle something that they have left.
+// followUp returns the job that scrubs a copy which was absent from the newest job. If that job has left no damaged,
+// unproven or differing blocks, the new job continues its round, so the other copies read nothing again. Otherwise all
+// copies are scrubbed again, because the returned copy may repair or confirm those blocks.
 func (h history) followUp() jobRecord {
 	last := h.newest()
 	j := jobRecord{Automatic: true, Bandwidth: last.Bandwidth}
@@ -158,7 +164,8 @@ func (h history) followUp() jobRecord {
 	return j
 }
 
-// notAfter moves the times that the schedule counts from out of the future, where a wrong clock has put them.
+// notAfter returns the history with the times of the last scrub limited to now. A wrong clock may have put them in the
+// future, which would delay the next automatic scrub.
 func (h history) notAfter(now events.Instant) history {
 	h.Scrubbed = min(h.Scrubbed, now)
 	h.Attempted = min(h.Attempted, now)

@@ -47,7 +47,8 @@ type leader struct {
 
 var errOvertaken = errors.New("the history has changed")
 
-// changeIf changes the history unless a request has changed it since it was seen.
+// changeIf replaces the history of scrubs by next, provided that the current history is still seen. Otherwise a request
+// has changed it meanwhile, and changeIf does nothing.
 func (l *leader) changeIf(seen, next history) {
 	_, _ = l.change(func(h history) (history, error) { // the caller looks at the history again
 		if h.Revision != seen.Revision {
@@ -72,7 +73,8 @@ func (l *leader) run(ctx context.Context) {
 	}
 }
 
-// adoptNewest takes over the history of a copy that knows more than this one, which may have been away or rebuilt.
+// adoptNewest asks the site's other copies for their histories of scrubs, and adopts the newest one if that is newer
+// than this copy's. This copy may have been away or rebuilt before it became the leader.
 func (l *leader) adoptNewest(ctx context.Context) {
 	for _, r := range l.send(ctx, Order{}) {
 		l.mu.Lock()
@@ -87,7 +89,8 @@ func (l *leader) adoptNewest(ctx context.Context) {
 	}
 }
 
-// send sends an order to the other copies, and returns a report for each.
+// send sends an order to the site's other copies at once, and returns a report for each. If a copy does not answer, its
+// report has the error as the reason for its absence.
 func (l *leader) send(ctx context.Context, o Order) []Report {
 	ctx, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
@@ -109,8 +112,9 @@ func (l *leader) send(ctx context.Context, o Order) []Report {
 	return reports
 }
 
-// tell sends a history to the other copies, and returns the reports of all copies. A copy that has finished its pass
-// keeps that report when it goes away.
+// tell sends the history of scrubs to the site's other copies, which makes them start or stop their work, and returns
+// the progress of all copies. If a copy has finished its part of the open job and then becomes unreachable, its last
+// report still counts.
 func (l *leader) tell(ctx context.Context, h history) []Report {
 	others := l.send(ctx, Order{History: &h})
 	l.measure()
@@ -128,8 +132,10 @@ func (l *leader) tell(ctx context.Context, h history) []Report {
 	return l.reports()
 }
 
-// idle waits while no job runs, until the history or the interval changes, an absent copy is to be tried again, or an
-// automatic job has had its turn.
+// idle does one wait of the leader while no scrub runs. If an automatic scrub is due, idle waits until the node leads
+// no other automatic scrub, and then runs the job. A scrub is due by the schedule, after a repair at a source, or when
+// a copy that the last job missed is back. Otherwise idle returns when it is time to decide again: when the history h
+// or the interval changes, or an absent copy should be asked again.
 func (l *leader) idle(ctx context.Context, h history, changed <-chan struct{}, retry *wait.Backoff) {
 	if corrected := h.notAfter(now()); corrected.Attempted != h.Attempted || corrected.Scrubbed != h.Scrubbed {
 		l.changeIf(h, corrected)
@@ -141,6 +147,7 @@ func (l *leader) idle(ctx context.Context, h history, changed <-chan struct{}, r
 	next := jobRecord{}
 	sleep := sleepMax
 	scheduled := every > 0 && !h.newest().open()
+	// Revision is zero before the first job, when there is nothing to tell the other copies.
 	if h.Revision != 0 {
 		for _, r := range l.tell(ctx, h) { // the copy that was missed may be the leader by now
 			if r.absent() {
@@ -156,6 +163,7 @@ func (l *leader) idle(ctx context.Context, h history, changed <-chan struct{}, r
 			next = jobRecord{Automatic: true}
 		}
 	}
+	// outdated means that a source has repaired blocks which this site may have copied while they were wrong.
 	if l.outdated() && !h.newest().open() {
 		next = jobRecord{Automatic: true}
 	}
@@ -183,7 +191,8 @@ func (l *leader) idle(ctx context.Context, h history, changed <-chan struct{}, r
 	}
 }
 
-// conduct polls the copies while a job runs, and ends the job when none is left to wait for.
+// conduct polls the progress of the site's copies while the scrub job j runs. It ends the job when every copy has
+// finished, or has been absent for too long. It also returns if the job is paused, cancelled or replaced.
 func (l *leader) conduct(ctx context.Context, j jobRecord) {
 	began := time.Now()
 	lastPresent := map[string]time.Time{}

@@ -58,7 +58,8 @@ type Copy struct {
 	Ranges func() []string
 }
 
-// work makes the passes that jobs ask for, until ctx ends.
+// work runs this copy's part of each scrub job, until ctx ends. That part is a pass, which checks all blocks of the
+// copy and compares them with the other copies.
 func (s *Scrubber) work(ctx context.Context, c *Copy) {
 	for ctx.Err() == nil {
 		changed := s.changed.Watch()
@@ -100,8 +101,8 @@ type worker struct {
 	failures int // since the last progress
 }
 
-// run continues the pass, and gives it up after passAttempts failures in a row. The pass of an automatic job first waits
-// for the node's turn.
+// run continues this copy's scrub from its saved progress, and gives it up after passAttempts failures in a row. An
+// automatic scrub first waits for its turn, because a node reads for only one automatic scrub at a time.
 func (w *worker) run(ctx context.Context, automatic bool) {
 	if automatic {
 		select {
@@ -145,7 +146,8 @@ func (w *worker) limit() (job.Limit, <-chan struct{}, error) {
 	return job.Limit{Bandwidth: w.history().newest().Bandwidth}, changed, nil
 }
 
-// finish does what is left of the pass.
+// finish does the remaining steps of this copy's scrub, and records the result. It restores lost files, checks the
+// stored objects, repairs the damage, compares the copy with the others, and repairs what that has revealed.
 func (w *worker) finish(ctx context.Context) error {
 	w.copy.RestoreFiles(ctx) // first, so that the new files are read
 	if err := w.checkObjects(ctx); err != nil {
@@ -198,8 +200,10 @@ type check struct {
 	err error
 }
 
-// checkObjects checks the objects after the cursor, a few at a time, and moves the cursor in order. The repairer takes up
-// the damage that this records. Unproven blocks are left to the comparison, which has to read them anyway.
+// checkObjects reads the stored objects after the cursor w.pass.Checked, and verifies their checksums. It checks a few
+// objects at a time, but advances the cursor in order, so that an interrupted scrub can continue there. The store
+// records any damage, which the background repairer then handles. Blocks without a confirmed checksum (unproven blocks)
+// are skipped, because the later comparison with the other copies reads them anyway.
 func (w *worker) checkObjects(ctx context.Context) error {
 	var checking sync.WaitGroup
 	defer checking.Wait()
@@ -241,14 +245,16 @@ func (w *worker) checkObjects(ctx context.Context) error {
 	return nil
 }
 
-// compared is the comparison's [compare.Options.Progress].
+// compared records the progress of the comparison with the other copies after each batch, and paces the scrub. It
+// serves as [compare.Options.Progress].
 func (w *worker) compared(ctx context.Context, sofar compare.Result, bytes uint64) error {
 	w.pass.Compared = sofar
 	w.unstored = w.unstored || bytes > 0 // the comparison changes only blocks that it has read
 	return w.advance(ctx, bytes)
 }
 
-// advance records a step that has read some bytes, and waits until the next may begin.
+// advance records a step of the scrub that has read some bytes, and saves the progress from time to time. It then waits
+// as the bandwidth limit and the guests' load require, and sets how many reads may run at once.
 func (w *worker) advance(ctx context.Context, bytes uint64) error {
 	w.pass.Found.CheckedBytes += bytes
 	w.failures = 0
@@ -268,8 +274,9 @@ func (w *worker) advance(ctx context.Context, bytes uint64) error {
 	return err
 }
 
-// publish puts the pass into the scrubber's record, unless a new round has begun. Every repair during a pass counts for
-// it, because the repairer works in the background on what the pass finds.
+// publish copies the worker's progress into the scrubber's record, which reports and saves use. It does nothing if a
+// new round of scrubbing has replaced this one. It credits the scrub with all of the copy's repairs since the last
+// call, because the damage that a scrub finds is repaired in the background.
 func (w *worker) publish() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -286,7 +293,8 @@ func (w *worker) publish() {
 	w.record.Pass = w.pass
 }
 
-// store stores the pass. A checkpoint comes first, or a crash could lose damage that lies before the stored cursor.
+// store saves the scrub's progress to its file. If the scrub has found something new, it first checkpoints the copy.
+// Otherwise a crash could lose the record of damage in objects that the saved progress counts as checked.
 func (w *worker) store(ctx context.Context) {
 	w.saved = time.Now()
 	if w.unstored && w.copy.Checkpoint(context.WithoutCancel(ctx)) != nil {

@@ -34,7 +34,8 @@ func (r Report) finished(round events.Instant) bool { return r.Done && r.Round =
 // absent reports whether the copy cannot take part now.
 func (r Report) absent() bool { return !r.Done && r.NotScrubbed != "" }
 
-// summarize returns the result of a job, and the first error that has ended a pass.
+// summarize adds up the copies' reports to the result of a scrub job. failure is the first error that has made a copy
+// give up its scrub, or empty.
 func summarize(reports []Report, now events.Instant) (result *api.ScrubResult, failure string) {
 	result = &api.ScrubResult{Ended: now}
 	for _, r := range reports {
@@ -51,7 +52,8 @@ func summarize(reports []Report, now events.Instant) (result *api.ScrubResult, f
 	return result, failure
 }
 
-// describe returns a job as requests show it. reports are the copies' latest, which count only for an open job.
+// describe converts a scrub job of the named directory to its API form. reports has the latest progress of each copy,
+// which is used only while the job is open.
 func describe(name string, j jobRecord, reports []Report) api.Job {
 	out := api.Job{
 		ID:        j.id(),

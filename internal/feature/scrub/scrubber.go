@@ -59,8 +59,9 @@ func New(cfg Config) *Scrubber { return &Scrubber{cfg: cfg} }
 
 func now() events.Instant { return events.InstantOf(time.Now()) }
 
-// Run takes part in the directory's scrubs until ctx ends. The copy must be complete, and have replayed its journal. At
-// the owner, others lists the site's other copies, and the scrubber leads. Elsewhere it is nil.
+// Run makes the copy take part in the directory's scrubs until ctx ends. The copy must be complete, and must have
+// replayed its journal. At the owner, the function others lists the site's other copies, and this scrubber directs
+// their scrubs too. At any other copy, others is nil.
 func (s *Scrubber) Run(ctx context.Context, c *Copy, others func() []Member) {
 	s.attach(c)
 	defer s.detach()
@@ -72,7 +73,8 @@ func (s *Scrubber) Run(ctx context.Context, c *Copy, others func() []Member) {
 	s.work(ctx, c)
 }
 
-// attach begins an opening. The pass is taken from the file, because the copy may have been replaced.
+// attach connects the scrubber to a copy that has just been opened. The progress of the copy's scrub is always reread
+// from the file, because the copy may have been replaced since it was last open.
 func (s *Scrubber) attach(c *Copy) {
 	stored, err := readRecord(s.cfg.FS, s.cfg.Folder)
 	s.mu.Lock()
@@ -89,7 +91,8 @@ func (s *Scrubber) attach(c *Copy) {
 	s.measure()
 }
 
-// detach ends an opening, after any save that is in progress.
+// detach disconnects the scrubber from a copy that is being closed. It first waits for any write of the scrubber's
+// file.
 func (s *Scrubber) detach() {
 	s.saving.Lock() // the folder may be removed next
 	defer s.saving.Unlock()
@@ -100,7 +103,8 @@ func (s *Scrubber) detach() {
 	s.told.Notify()
 }
 
-// load takes the result of [readRecord] as the record, unless a record is loaded already. The caller holds mu.
+// load initializes the scrubber's state from the result of [readRecord], unless it is loaded already. Without a
+// readable file, the schedule of automatic scrubs counts from now. The caller holds mu.
 func (s *Scrubber) load(stored record, err error) {
 	if s.loaded {
 		return
@@ -115,7 +119,8 @@ func (s *Scrubber) load(stored record, err error) {
 	s.loaded = true
 }
 
-// history returns the current history, which it reads from the file if the copy has not been open yet.
+// history returns the history of the directory's scrub jobs. If the copy has not been open yet, it reads the history
+// from the file, and returns an empty history if that fails.
 func (s *Scrubber) history() history {
 	s.mu.Lock()
 	loaded := s.loaded
@@ -124,7 +129,7 @@ func (s *Scrubber) history() history {
 	var err error
 	if !loaded {
 		if stored, err = readRecord(s.cfg.FS, s.cfg.Folder); err != nil {
-			return history{} // the schedule begins when the copy is complete
+			return history{} // loaded stays false, so that the schedule begins only when the copy is opened
 		}
 	}
 	s.mu.Lock()
@@ -133,7 +138,8 @@ func (s *Scrubber) history() history {
 	return s.record.History
 }
 
-// save stores the record, if the copy is open. A failure does not stop the scrub, because a full disk needs scrubs no less.
+// save writes the history of scrubs and this copy's progress to the scrubber's file, if the copy is open. A failure is
+// only logged, because a copy on a full disk still needs to be scrubbed.
 func (s *Scrubber) save() {
 	s.saving.Lock()
 	defer s.saving.Unlock()
@@ -149,7 +155,9 @@ func (s *Scrubber) save() {
 	}
 }
 
-// adopt replaces the history, and stops a pass that it no longer asks for. The caller holds mu.
+// adopt makes h the history of scrub jobs, and adapts this copy's work to h's newest job. It stops the running scrub if
+// that job is paused, has ended, or is of another round. For a new round, it resets the copy's progress. The caller
+// holds mu.
 func (s *Scrubber) adopt(h history) {
 	was := s.record.History.newest()
 	is := h.newest()
@@ -167,7 +175,8 @@ func (s *Scrubber) adopt(h history) {
 	s.changed.Notify()
 }
 
-// change is how the leader changes the history: it adopts and stores what decide returns, and emits the events.
+// change lets decide compute a new history of scrub jobs at the leader. It adopts and saves that history, and emits
+// events for the jobs that have begun or ended. If decide fails, nothing changes.
 func (s *Scrubber) change(decide func(history) (history, error)) (history, error) {
 	s.mu.Lock()
 	before := s.record.History
@@ -194,8 +203,8 @@ func (s *Scrubber) change(decide func(history) (history, error)) (history, error
 	return after, nil
 }
 
-// command is change for a request. It returns the newest job once the other copies were told, so that a take-over does
-// not undo the change.
+// command applies a user's request, in the form of decide, to the history of scrub jobs, and returns the newest job. It
+// first waits until the new history was sent to the site's other copies, so that a take-over does not undo the request.
 func (s *Scrubber) command(ctx context.Context, decide func(history) (history, error)) (api.Job, error) {
 	h, err := s.change(decide)
 	if err != nil {
@@ -225,7 +234,7 @@ func (s *Scrubber) Start(ctx context.Context, r api.ScrubRequest) (api.Job, erro
 	})
 }
 
-// List implements [job.Source]. No scrub is the job of an image.
+// List implements [job.Source]. A scrub belongs to the whole directory, so the list is empty if an image is named.
 func (s *Scrubber) List(_ context.Context, image string) (jobs []api.Job, changed <-chan struct{}, _ error) {
 	if image == "" {
 		jobs, changed = s.Jobs()
@@ -273,12 +282,14 @@ func (s *Scrubber) Describe(status *api.Status) {
 		status.Scrub.Next = at + events.Instant(h.dueIn(every, at))
 	}
 	if j := h.newest(); j.open() {
+		// The time of the last correction is withheld during a scrub, whose repairs may be incomplete.
 		status.Scrub.Corrected = 0
 		status.Jobs = append(status.Jobs, describe(s.cfg.Directory, j, s.reports()))
 	}
 }
 
-// Answer answers the leader's order at another copy.
+// Answer handles an order from the scrub's leader at another copy, and returns this copy's progress. If the order has a
+// history of scrub jobs, the copy adopts it. If the order has none, the report includes the copy's own history.
 func (s *Scrubber) Answer(_ context.Context, o Order) (Report, error) {
 	known := s.history()
 	if o.History != nil && o.History.Revision != known.Revision {
@@ -298,7 +309,8 @@ func (s *Scrubber) Answer(_ context.Context, o Order) (Report, error) {
 	return r, nil
 }
 
-// measure updates size. It blocks while the copy's disk hangs, so that the leader counts the copy as absent.
+// measure records how many bytes the copy stores. It blocks while the copy's disk hangs. That is intended: the copy
+// then does not answer the scrub's leader, which counts it as absent.
 func (s *Scrubber) measure() {
 	s.mu.Lock()
 	c := s.open

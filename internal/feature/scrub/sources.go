@@ -21,10 +21,11 @@ const (
 	sourceRetryDelay = 5 * time.Second
 )
 
-// FollowSources makes the leader start a scrub after each repair of blocks at a source, because this site may
-// have copied those while they were wrong. The scrub finds them, since a good block wins against an unproven one.
-// repaired returns when the last such repair has ended, or zero. FollowSources returns when ctx ends, or when the open copy
-// has no unproven blocks.
+// FollowSources polls the sources of a replica or a clone, and has a scrub started whenever a source has repaired
+// blocks. This site may have copied those blocks while they were wrong, and then holds them as unproven: without a
+// confirmed checksum. The scrub corrects them, because the source's verified block wins against an unproven one.
+// repaired returns when the sources' last repair has ended, or zero. FollowSources returns when ctx ends, or when the
+// copy has no unproven blocks.
 func (s *Scrubber) FollowSources(ctx context.Context, blocks Blocks, repaired func(context.Context) events.Instant) {
 	for blocks.Totals().UnprovenBytes > 0 && wait.Sleep(ctx, sourceInterval) {
 		select {
@@ -48,7 +49,10 @@ func (s *Scrubber) FollowSources(ctx context.Context, blocks Blocks, repaired fu
 	}
 }
 
-// followSource sets Outdated, and reports true, if a source's repair is new or the scrub after it is to be repeated.
+// followSource decides whether a repair at one of this copy's sources calls for a scrub here. If so, it sets
+// r.Outdated, which makes the leader start a scrub, and reports true. repaired is the time of the sources' last repair.
+// A new repair always calls for a scrub. That scrub is repeated a few times, with growing delays, while it could not
+// compare with some copy, because that copy may have the repaired block.
 func (r *record) followSource(repaired, now events.Instant) bool {
 	last := r.History.Last
 	switch {

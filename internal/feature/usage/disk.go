@@ -32,7 +32,8 @@ func sampleDisks(ctx context.Context, s *host.Service) {
 	}
 }
 
-// journalRoom returns by how much a journal can grow. A limit of zero is none.
+// journalRoom returns by how many bytes a journal of the given size can still grow. A limit of zero means that the
+// journal is unlimited.
 func journalRoom(bytes, limit uint64) uint64 {
 	const unlimited = 1 << 46 // more than a disk has, and yet a sum of many does not overflow
 	if limit == 0 {

@@ -114,8 +114,9 @@ func (m *measurement) run(ctx context.Context, openOnly bool) error {
 	return err
 }
 
-// prepare waits briefly until primaries have applied what they have acknowledged, records the sizes of the journals, and
-// adds the replaced copies to the open ones.
+// prepare readies a measurement. It waits briefly until primaries have applied their acknowledged writes to their
+// files, and records the sizes of the journals. It also adds to m.open the stores that an open copy has replaced but
+// still keeps, so that those are measured like open copies.
 func (m *measurement) prepare(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()
@@ -123,7 +124,7 @@ func (m *measurement) prepare(ctx context.Context) {
 		marks := c.Applier.Marks()
 		takesWrites := c.Kind == api.CopyPrimary || c.Kind == api.CopyLocal
 		if takesWrites && marks.Applied.Position < marks.Logged.Position {
-			_ = c.Applier.AwaitApplied(ctx, marks.Logged.Position) // otherwise they count only in the journal
+			_ = c.Applier.AwaitApplied(ctx, marks.Logged.Position) // after a timeout, those writes count only in the journal
 		}
 		if c.Kind != api.CopyStandby {
 			m.Streams[c.ID] += c.Journal.Held()
@@ -139,8 +140,9 @@ func (m *measurement) relative(path string) string {
 	return relative
 }
 
-// addLogs adds the files below a path. They count as logs of the directory that directoryOf finds in their path below the
-// data folder, if it finds one.
+// addLogs measures the files below path, which is an entry of the data folder. directoryOf gets a file's path relative
+// to the data folder, and returns the directory whose log the file belongs to. The file counts as a log of the given
+// kind for that directory, or as other bytes if the result is empty.
 func (m *measurement) addLogs(ctx context.Context, path string, kind api.CopyKind, directoryOf func(string) events.DirectoryID) error {
 	prefix := len(path) - len(filepath.Base(path))
 	return diskspace.Walk(ctx, path, func(f diskspace.File) {
@@ -161,15 +163,17 @@ func (m *measurement) addLogs(ctx context.Context, path string, kind api.CopyKin
 // copy of some writes, so only an operator deletes them.
 var leftover = regexp.MustCompile(`^nats/(aside|damaged|refused|torn)/[^/]+|^replicas/[^/]+\.aside-[^/]+`)
 
-// noteLeftover counts a file if its path matches leftover.
+// noteLeftover adds a file's bytes to the leftovers if the file is in a place to which a repair moves files. Only an
+// operator deletes such files. path is relative to the data folder.
 func (m *measurement) noteLeftover(path string, bytes uint64) {
 	if place := leftover.FindString(path); place != "" {
 		m.Leftovers[place] += bytes
 	}
 }
 
-// directoryOfStream returns the directory whose stream gives its name to a part of a path. That name ends with the id,
-// which a suffix follows in the names of torn blocks and refused front logs.
+// directoryOfStream returns the ID of the directory that a file of NATS belongs to, or "". It looks for an element of
+// the path that is named after one of a directory's streams. Such a name ends with "_" and the ID. In the names of
+// files that a repair has moved away, a suffix follows the ID.
 func directoryOfStream(path string) events.DirectoryID {
 	for name := range strings.SplitSeq(path, "/") {
 		if events.TakesWrites(name) || events.IsKept(name) {
@@ -216,7 +220,9 @@ func (m *measurement) addCopies(ctx context.Context, folders []string) error {
 	return nil
 }
 
-// addCopy adds the folder of one copy.
+// addCopy measures the folder of one copy, and adds it to the result. If the copy is open, its bytes are divided by
+// use, such as images, snapshots and history. If it is of the directory named in m.items, addCopy also lists what could
+// be removed to free space.
 func (m *measurement) addCopy(ctx context.Context, folder string) error {
 	id, _, _ := strings.Cut(filepath.Base(folder), ".")
 	out := api.CopyUsage{ID: events.DirectoryID(id), Kind: api.CopyClosed, Folder: m.relative(folder), Linked: map[uint64]api.Space{}}
@@ -273,8 +279,11 @@ func (m *measurement) addCopy(ctx context.Context, folder string) error {
 	return err
 }
 
-// takeUses divides a file's allocated bytes among the uses of its layer, and deducts them there: a layer may have several
-// files. l is nil for any other file. A kept copy's images are not the directory's, so there only the trash counts.
+// takeUses divides the allocated bytes of one file by what they are used for: images, snapshots, history or trash. l
+// has the bytes per use of the layer that the file belongs to, and is nil for a file of no layer. The bytes are
+// deducted from l, because a layer may have several files. kept says that the file is of a copy that was replaced but
+// is still kept. Its images are no longer the directory's, so only its trash is counted as such, and the rest as other
+// bytes.
 func takeUses(allocated uint64, l *store.LayerUsage, kept bool) (space api.Space) {
 	take := func(use store.Use) uint64 {
 		if l == nil || (kept && use != store.ForTrash) {
@@ -297,7 +306,9 @@ func takeUses(allocated uint64, l *store.LayerUsage, kept bool) (space api.Space
 	return space
 }
 
-// addItems adds the removals of a copy under the names that commands take. own is what the copy takes without its trash.
+// addItems lists what an operator could remove from a copy to free space, under the names that commands accept.
+// removals are the store's images, snapshots, marks and trashed images, with the bytes that each would free. own is the
+// space that only this copy takes, without its trash. Removing the last image of a replaced copy frees that much.
 func (m *measurement) addItems(c host.CopyInfo, removals []store.Removal, own uint64) {
 	for _, r := range removals {
 		item := api.Removable{Kind: api.ItemImage, Name: r.Name, FreesBytes: r.Bytes, Clones: r.Clones}

@@ -95,8 +95,9 @@ type stage struct {
 	last   bool
 }
 
-// Run compares the blocks that a store holds with the other copies, and repairs those that are outvoted. It proves
-// the unproven ones that it can, and gives the others provisional checksums. A copy that does not answer is no error.
+// Run compares the blocks of a store with the directory's other copies, and repairs the blocks that those copies
+// outvote. An unproven block, which has no confirmed checksum yet, is proven if the votes allow it, and otherwise gets
+// a provisional checksum. A copy that does not answer is no error.
 func Run(ctx context.Context, c Config, o Options) (Result, error) {
 	if len(c.Site) == 0 && c.Store.Integrity().Totals().UnprovenBytes == 0 {
 		return o.From, nil
@@ -129,8 +130,10 @@ func Run(ctx context.Context, c Config, o Options) (Result, error) {
 	}
 }
 
-// stagesOf returns the stages that the package comment describes. The second is left out if it has no voters, or the same
-// voters as the third.
+// stagesOf returns the stages of a comparison, each of which handles the blocks that the previous stage has left
+// undecided. First the site's copies send their stored checksums. Then they read the blocks. Finally the peers read the
+// blocks too. The second stage is left out if the site has no other copy, or if there are no peers, because it would
+// then be empty or equal to the third.
 func stagesOf(c Config) []stage {
 	var all []*voter
 	for i, other := range slices.Concat(c.Site, c.Peers) {
@@ -144,7 +147,8 @@ func stagesOf(c Config) []stage {
 	return append(stages, stage{depth: store.ReadAll, voters: all, last: true})
 }
 
-// nextBatch returns the next stored objects by the names that all copies know, and the cursor of the last.
+// nextBatch returns the next stored objects to compare, identified in a way that all copies understand, and the cursor
+// of the last object. The batch is empty when all objects are done.
 func (c *comparison) nextBatch() (batch []store.Showing, last store.Cursor) {
 	last = c.result.Next
 	for blocks := 0; blocks < batchBlocks && len(batch) < repair.ObjectsMax; {
@@ -162,7 +166,8 @@ func (c *comparison) nextBatch() (batch []store.Showing, last store.Cursor) {
 	return batch, last
 }
 
-// compare takes a batch through the stages.
+// compare compares a batch of objects with the other copies. Each stage gets only the blocks that the previous, cheaper
+// stage could not decide.
 func (c *comparison) compare(ctx context.Context, batch []store.Showing) (err error) {
 	c.bytesRead = 0
 	for open := range slices.Chunk(batch, repair.ObjectsMax) { // the last object may have many names
@@ -175,7 +180,8 @@ func (c *comparison) compare(ctx context.Context, batch []store.Showing) (err er
 	return nil
 }
 
-// pass takes blocks through one stage, and returns those that it leaves to the next.
+// pass compares blocks with the copies of one stage, and returns the blocks that this stage cannot decide. A block that
+// is written during the comparison is tried again, and counts as skipped after [triesMax] tries.
 func (c *comparison) pass(ctx context.Context, s stage, blocks []store.Showing) (open []store.Showing, err error) {
 	for try := 0; try < triesMax && len(blocks) > 0; try++ {
 		r := round{comparison: c, stage: s}
@@ -191,7 +197,8 @@ func (c *comparison) pass(ctx context.Context, s stage, blocks []store.Showing) 
 	return open, nil
 }
 
-// merge adds more to all, in which each object stays one element.
+// merge adds the blocks of more to all, and returns the result. Blocks of an object that all already has are joined
+// into that object's element.
 func merge(all, more []store.Showing) []store.Showing {
 	for _, m := range more {
 		sameObject := func(s store.Showing) bool { return s.Layer == m.Layer && s.Index == m.Index }

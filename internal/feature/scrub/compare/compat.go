@@ -13,7 +13,8 @@ import (
 
 // This file lets the hosts of releases 0.1.0 and 0.2.0 vote. They have no checksums, so their blocks are unproven.
 
-// Others returns sources as the other copies of a comparison of own, whatever their releases. site is our UUID.
+// Others wraps sources so that they can vote in a comparison with the store own, even if they run a release without
+// checksums. site is this site's UUID.
 func Others(sources []*repair.Source, own *store.Store, site string) (all []Other) {
 	for _, s := range sources {
 		all = append(all, Other{s.Name, s.Short(), anyRelease{s, own, site}})
@@ -28,8 +29,9 @@ type anyRelease struct {
 	site string
 }
 
-// Offers implements [Copy]. An earlier release would have to read its data for any answer, so it is asked only where
-// the others read too. Its standbys answer nothing.
+// Offers implements [Copy]. If the source does not know the request, it runs an earlier release, and Offers builds the
+// offers from that release's block digests. Such a release must read its data to answer, so the fallback is skipped at
+// the depth that reads no data. It is also skipped for standbys, which answer no such requests in those releases.
 func (s anyRelease) Offers(ctx context.Context, depth store.Depth, wanted ...store.Showing) ([]store.Offer, error) {
 	offers, err := s.Source.Offers(ctx, depth, wanted...)
 	if !rpc.IsNoResponder(err) || depth == store.ReadNothing || s.Seat.Node != "" {
@@ -55,8 +57,10 @@ func (s anyRelease) Offers(ctx context.Context, depth store.Depth, wanted ...sto
 	return offers, nil
 }
 
-// legacyOffer makes an offer of the other copy's digests. A block with the digest of ours has the checksum of ours, and
-// only the others are fetched. ok is false if they change there meanwhile.
+// legacyOffer builds an offer for a copy of an earlier release, which has digests of its blocks but no checksums. A
+// block whose digest matches the local block gets the local checksum. Only the differing blocks are fetched to get
+// theirs. All blocks are offered as unproven. ok is false if no offer could be made, for example because the blocks
+// have changed at that copy meanwhile.
 func (s anyRelease) legacyOffer(ctx context.Context, w store.Showing) (offer store.Offer, ok bool, err error) {
 	object := api.VerifyObjectRequest{Site: s.site, Image: w.View.Image, Snapshot: w.View.Snapshot, Index: w.Index}
 	theirs, err := repair.VerifyObject.Call(ctx, s.Source, api.VerifyDigestRequest{VerifyObjectRequest: object})

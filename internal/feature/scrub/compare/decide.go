@@ -24,7 +24,8 @@ const (
 	good                   // its bytes match its checksum
 )
 
-// voteOf returns the vote of a block that a copy has offered.
+// voteOf converts a copy's account of a block to a vote. A verified block or a hole is a good vote. A block that has a
+// checksum but is unproven or damaged is a weak vote. Any other block is a blank vote.
 func voteOf(b store.OfferedBlock) vote {
 	switch {
 	case b.State == store.BlockGood, b.State == store.BlockHole:
@@ -47,11 +48,12 @@ const (
 	waiting                  // it stays unproven until the missed copies have voted
 )
 
-// decide returns the outcome for our block, which is good or unproven, and the checksum that wins. votes has one vote
-// for every copy, and begins with ours.
+// decide evaluates the copies' votes on one block. It returns what becomes of this copy's block, and the winning
+// checksum. votes has one vote per copy, and the first is this copy's, which must be of a good or an unproven block.
 //
-// Only good blocks can win if there are any. If these differ, or if there are none and the others differ, the winner
-// needs the votes of most copies, including those that say nothing, and without those that repeat another.
+// A good vote (bytes that match their checksum) beats any number of weak ones. If the votes of the strongest kind
+// differ, the winner needs a majority of all copies. Copies that did not vote count towards the total, but votes that
+// only repeat another copy's do not.
 func decide(votes []vote) (outcome, store.Checksum) {
 	best := slices.MaxFunc(votes, func(a, b vote) int { return int(a.kind) - int(b.kind) }) // a vote of the strongest kind
 	winner, found := best.sum, true
@@ -70,7 +72,8 @@ func decide(votes []vote) (outcome, store.Checksum) {
 	return against(votes[0], winner), winner
 }
 
-// against returns the outcome for our block if a checksum has won.
+// against returns what becomes of this copy's block, whose vote is ours, once the checksum winner has won the vote. The
+// block is outvoted if it differs. Otherwise it stays good, or becomes proven if it was unproven.
 func against(ours vote, winner store.Checksum) outcome {
 	switch {
 	case winner != ours.sum:
@@ -86,7 +89,8 @@ func count(votes []vote, sum store.Checksum) int {
 	return lists.Count(votes, func(v vote) bool { return v.kind >= weak && v.sum == sum && !v.repeats })
 }
 
-// majority returns the checksum that has most of all votes, provided that one of those is of the given kind.
+// majority returns the checksum that more than half of the copies have voted for, provided that at least one of those
+// votes has the given kind. Votes that only repeat another copy's are left out of both the count and the total.
 func majority(votes []vote, kind voteKind) (sum store.Checksum, found bool) {
 	all := lists.Count(votes, func(v vote) bool { return !v.repeats })
 	for _, candidate := range votes {

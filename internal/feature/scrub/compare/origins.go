@@ -28,9 +28,9 @@ func (v voice) source() string {
 	return v.origin.From
 }
 
-// refutes reports whether the copy shows that another, which differs, once had the same bytes as the copy. That is so if
-// the copy was filled from the other, or together with the other from a third. Its vote then counts against the other,
-// although its blocks are copied.
+// refutes reports whether the origin of the copy v proves that the copy other, which now has different bytes for a
+// block, once had v's bytes. That is so if v was filled from other, or if both were filled together from a third copy.
+// v's vote then counts against other, although a vote for copied blocks normally does not count.
 func (v voice) refutes(other voice) bool {
 	switch {
 	case v.source() == "" || other.peer:
@@ -46,8 +46,10 @@ func (v voice) refutes(other voice) bool {
 	return a.Copied == b.Copied && datesKnown && a.Made.Sub(b.Made).Abs() < togetherMax
 }
 
-// markRepeats marks the weak votes that may only repeat another, because one copy has the block from the other, or both
-// have it from a third. voices has the copy of each vote.
+// markRepeats marks the votes on a block that are not independent, so that they do not count. A copy that took an
+// unproven block from another copy may merely repeat that copy's error. So its weak vote (one without a verified
+// checksum) is marked, unless its origin proves that all dissenting copies once had the same bytes. voices[i] describes
+// the copy that has cast votes[i].
 func markRepeats(votes []vote, voices []voice) {
 	for i, v := range votes {
 		votes[i].repeats = v.kind == weak && !voices[i].firsthand() && !refutesAll(i, votes, voices)
@@ -60,7 +62,8 @@ func markRepeats(votes []vote, voices []voice) {
 	}
 }
 
-// refutesAll reports whether some votes differ from vote i, and its copy refutes all of those.
+// refutesAll reports whether at least one vote differs from vote i, and the origin of copy i proves that every
+// differing copy once had copy i's bytes (see [voice.refutes]). voices[j] describes the copy that has cast votes[j].
 func refutesAll(i int, votes []vote, voices []voice) (some bool) {
 	for j, other := range votes {
 		if other.kind < weak || other.sum == votes[i].sum {
@@ -74,9 +77,10 @@ func refutesAll(i int, votes []vote, voices []voice) (some bool) {
 	return some
 }
 
-// awaitsSource reports whether a block that no vote opposes must stay unproven, because it may be from a source whose
-// other copies do not vote here: another site, or the directory that this one was cloned from. If it were good here, it
-// would win against those.
+// awaitsSource reports whether a block must stay unproven although no vote contradicts it. That is so if the block may
+// come from a source whose other copies do not vote here: another site, or the directory from which this one was
+// cloned. Those copies may have the right bytes. If the block were proven here, it would later win against their
+// unproven blocks. voices[i] describes the copy that has cast votes[i].
 func awaitsSource(votes []vote, voices []voice) bool {
 	if slices.ContainsFunc(voices, func(v voice) bool { return v.origin != nil && v.origin.Inherited }) {
 		return true

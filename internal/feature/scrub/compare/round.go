@@ -23,7 +23,9 @@ type round struct {
 	open    []store.Showing // left to the next stage
 }
 
-// run reads our own offers of the blocks, asks the voters for theirs, and settles each object.
+// run compares some blocks with the other copies once. It reads this copy's offers of the blocks, fetches the other
+// copies' offers, and acts on their votes. Meanwhile it watches the blocks for writes, because a block that has changed
+// cannot be compared.
 func (r *round) run(ctx context.Context, blocks []store.Showing) error {
 	r.watch = r.store.Watch(blocks)
 	defer r.watch.Stop()
@@ -48,7 +50,7 @@ func (r *round) run(ctx context.Context, blocks []store.Showing) error {
 	if len(wanted) > 0 {
 		r.ask(ctx, wanted)
 	}
-	if err := ctx.Err(); err != nil { // it would look as if no copy had answered
+	if err := ctx.Err(); err != nil { // without this check, a cancellation would look as if no copy had answered
 		return err
 	}
 
@@ -76,7 +78,10 @@ func (r *round) ask(ctx context.Context, wanted []store.Showing) {
 	r.answers = slices.DeleteFunc(r.answers, answer.hasNoCopy)
 }
 
-// settle decides about the blocks of one object.
+// settle acts on the copies' votes about the blocks of one object. ours is this copy's offer of those blocks. A
+// confirmed block that was unproven becomes proven. An outvoted block is marked as bad, so that it is repaired, and a
+// block without a majority is reported as disputed. Blocks that need more votes go to r.open, for the next stage, and
+// blocks that were written meanwhile go to r.changed, for another try.
 func (r *round) settle(s store.Showing, ours store.Offer) error {
 	// right blocks are to be proven, differing ones are disputed, and open ones are left to the next stage.
 	var right, differing, open store.BlockSet
@@ -128,7 +133,9 @@ func (r *round) settle(s store.Showing, ours store.Offer) error {
 	return r.prove(ours, right)
 }
 
-// decide returns the outcome for a block of an object, and the checksum that wins.
+// decide evaluates the copies' votes on a block of the object s. It returns what becomes of this copy's block, and the
+// winning checksum. voices[i] describes the copy that has cast votes[i]. In the last stage, when no further copy can be
+// asked, it also lets a copy that the operator trusts settle a dispute.
 func (r *round) decide(s store.Showing, block uint64, votes []vote, voices []voice) (outcome, store.Checksum) {
 	markRepeats(votes, voices)
 	outcome, sum := decide(votes)
@@ -175,7 +182,8 @@ func (t voteTable) of(block uint64) []vote {
 	return t.votes[first : first+len(t.voices)]
 }
 
-// sides names the copies that agree on a block, like " (n1, n3 against n2)". It returns "" if no two do.
+// sides returns a text that groups the copies by their checksum for a block, such as " (n1, n3 against n2)". It returns
+// "" if no two copies agree.
 func (t voteTable) sides(block uint64) string {
 	bySum := map[store.Checksum][]string{}
 	shared := false
@@ -196,7 +204,8 @@ func (t voteTable) sides(block uint64) string {
 	return " (" + strings.Join(sides, " against ") + ")"
 }
 
-// votesOn returns the votes on the blocks of our offer.
+// votesOn builds the table of all copies' votes on the blocks of one object. ours is this copy's offer of the object,
+// and gives the first vote on each block. The other votes come from r.answers, in order.
 func (r *round) votesOn(ours store.Offer) voteTable {
 	copies := 1 + len(r.answers)
 	blocks := 64 * len(ours.Blocks) // a block set has 64 blocks per word
@@ -243,7 +252,8 @@ func (r *round) missedIn(votes []vote) (names []string) {
 	return names
 }
 
-// count counts a block that is settled without the votes of some copies.
+// count adds one decided block to the result. missing names the copies that have not voted on the block. If there are
+// any, the block counts as skipped rather than compared, and their names are recorded.
 func (r *round) count(missing []string) {
 	if len(missing) == 0 {
 		r.result.Compared++
@@ -257,7 +267,8 @@ func (r *round) count(missing []string) {
 	}
 }
 
-// report records disputed blocks.
+// report adds to the result the blocks of the object s on which the copies differ without a majority. It also describes
+// their ranges, up to [whereMax] in all.
 func (r *round) report(s store.Showing, blocks store.BlockSet, table voteTable) {
 	r.result.Disputed += uint64(blocks.Count())
 	base := s.Index * s.ObjectSize
@@ -271,7 +282,8 @@ func (r *round) report(s store.Showing, blocks store.BlockSet, table voteTable) 
 	}
 }
 
-// prove makes the given blocks of our offer good, and counts those that the store has proven.
+// prove makes the checksums of some blocks final, because the vote has confirmed them. ours is this copy's offer of
+// those blocks. The result counts only the blocks that the store has accepted as proven.
 func (r *round) prove(ours store.Offer, blocks store.BlockSet) error {
 	if blocks.Count() == 0 {
 		return nil

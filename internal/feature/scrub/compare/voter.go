@@ -76,7 +76,9 @@ type account struct {
 // hasNoCopy reports whether the answer is that of a peer that does not mirror the directory.
 func (a answer) hasNoCopy() bool { return errors.Is(a.err, repair.ErrNoCopy) }
 
-// ask fetches the other copy's account of the wanted blocks, whose versions are those of our own account.
+// ask fetches the other copy's offers for the wanted blocks. wanted has the versions that this copy has of them. A
+// failure is returned in the answer. After a slow failure, ask repeats that failure for a while without asking, so that
+// a hung copy does not slow down the whole scrub. A peer that has no copy is not asked again.
 func (v *voter) ask(ctx context.Context, depth store.Depth, wanted []store.Showing) answer {
 	began := time.Now()
 	if v.failure != nil && (began.Before(v.askAgain) || errors.Is(v.failure, repair.ErrNoCopy)) {
@@ -95,7 +97,8 @@ func (v *voter) ask(ctx context.Context, depth store.Depth, wanted []store.Showi
 	return a
 }
 
-// collect fills an answer with the offers that can be compared with ours. It waits for whichever of the two copies lags.
+// collect fills a with those offers of the other copy that can be compared with this copy's. The two copies may be at
+// different positions of the journal, so it waits a limited time for the one that lags.
 func (v *voter) collect(ctx context.Context, depth store.Depth, wanted []store.Showing, a *answer) (err error) {
 	// Wait until the other copy has reached our versions.
 	v.await(ctx, func() bool {
@@ -126,8 +129,9 @@ func (v *voter) collect(ctx context.Context, depth store.Depth, wanted []store.S
 	return nil
 }
 
-// fetch adds to an answer the objects that the copy has at our version or a later one. It returns those that the copy
-// may still get. That excludes the layers of the trash and of restore points, which a copy may drop on its own.
+// fetch asks the other copy for the wanted objects, and adds to a each offer that has the wanted version or a later
+// one. It returns the objects that the other copy has not caught up on yet, to be asked for again. Objects that only
+// the trash or a restore point holds are never waited for, because a copy may drop those on its own.
 func (v *voter) fetch(ctx context.Context, depth store.Depth, wanted []store.Showing, a *answer) (lagging []store.Showing, err error) {
 	offers, err := v.Offers(ctx, depth, wanted...)
 	for _, w := range wanted {
@@ -148,7 +152,8 @@ func (v *voter) fetch(ctx context.Context, depth store.Depth, wanted []store.Sho
 	return lagging, err
 }
 
-// await calls done until it returns true, for as long as a lagging copy is waited for.
+// await polls done until it returns true, for at most the timeout for a lagging copy. After a wait that has timed out,
+// await only calls done once for a while, so that a copy which stays far back does not slow down every batch.
 func (v *voter) await(ctx context.Context, done func() bool) {
 	if done() || time.Now().Before(v.waitAgain) {
 		return
