@@ -71,7 +71,7 @@ func (cat *catalogue) view(v View) (*Image, *Snapshot, error) {
 	return nil, nil, fault.New(fault.NotFound, "%v: %w", v, ErrNotFound)
 }
 
-// children counts the clones of each snapshot. applying is held.
+// children counts the clones of each snapshot. The caller holds core.applying.
 func (cat *catalogue) children() map[*Snapshot]int {
 	out := make(map[*Snapshot]int)
 	for _, img := range cat.images {
@@ -120,7 +120,7 @@ func (cat *catalogue) dropUnreferenced(layers ...*layer) {
 
 // checkReferences returns an internal error if one of two invariants is broken: an image writes to a layer that a
 // snapshot or another layer is based on, or a layer that is to be deleted is still referenced. Reads would notice
-// neither mistake while the files are open, but a checkpoint would make it permanent. applying is held.
+// neither mistake while the files are open, but a checkpoint would make it permanent. The caller holds core.applying.
 func (cat *catalogue) checkReferences() error {
 	closed := cat.snapshotted()
 	for _, l := range cat.layers.byID {
@@ -237,7 +237,8 @@ func (cat *catalogue) records() (images []ImageRecord, snapshots []SnapshotRecor
 }
 
 // lockLayer blocks the readers of a layer, and of the links between layers, until the returned function is called. If
-// an image writes to the layer, that takes the image's object locks as well as core.chain. applying is held.
+// an image writes to the layer, that takes the image's object locks as well as core.chain. The caller holds
+// core.applying.
 func (cat *catalogue) lockLayer(l *layer) (unlock func()) {
 	img := cat.images[l.owner]
 	if img == nil || img.active != l {
@@ -252,7 +253,8 @@ func (cat *catalogue) lockLayer(l *layer) (unlock func()) {
 	}
 }
 
-// lockObject blocks readers of one object of a layer until the returned function is called. applying is held.
+// lockObject blocks readers of one object of a layer until the returned function is called. The caller holds
+// core.applying.
 func (cat *catalogue) lockObject(l *layer, index uint64) (unlock func()) {
 	var s *stripe
 	if img := cat.images[l.owner]; img != nil && img.active == l {
@@ -382,7 +384,7 @@ type Outline struct {
 
 // outline returns the directory's state other than data, in a form that copies can compare. It clears the fields that
 // may differ between equal copies, such as the numbers of layers. unfinished are the operations that have started and
-// not finished. applying is held.
+// not finished. The caller holds core.applying.
 func (cat *catalogue) outline(unfinished []Operation) Outline {
 	o := Outline{
 		History: cat.progress.currentIdentity().History, Mark: cat.progress.currentApplied(), Unfinished: slices.Clone(unfinished),

@@ -113,8 +113,8 @@ func snapshotOfIntent(intent events.Event) (image events.ImageID, snapshot event
 	return 0, 0, false
 }
 
-// check returns an error unless an intent about images or snapshots can be applied to the present state. applying is
-// held.
+// check returns an error unless an intent about images or snapshots can be applied to the present state. The caller
+// holds core.applying.
 func (cat *catalogue) check(intent events.Event) error {
 	switch e := intent.(type) {
 	case events.ImageCreated:
@@ -536,7 +536,7 @@ func readRecords(tx *bbolt.Tx, s state) (rs records, layers []layerRecord, err e
 }
 
 // checkKey returns an error if the record with the number id is stored under another key. If the record could not be
-// decoded, it returns nil, because the function [each], which iterates over the records, reports that.
+// decoded, it returns nil, because the function named each, which iterates over the records, reports that.
 func checkKey(d *decoder, key []byte, id uint32) error {
 	if !d.Failed() && id != binary.BigEndian.Uint32(key) {
 		return corrupt("record %d in the metadata lies under %x", id, key)

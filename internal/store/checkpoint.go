@@ -26,7 +26,7 @@ func (st *Store) checkpoint() (events.Mark, error) {
 
 // syncAndCommit takes a checkpoint, and returns its mark: it syncs the changed files, commits the metadata, and then
 // punches out the blocks that compaction has freed. Unlike checkpoint, it does not first write the dirty data to the
-// disk in small pieces. checkpointing is held.
+// disk in small pieces. The caller holds core.checkpointing.
 func (st *Store) syncAndCommit() (events.Mark, error) {
 	st.core.applying.Lock()
 	snap, err := st.gatherCheckpoint()
@@ -45,7 +45,7 @@ func (st *Store) syncAndCommit() (events.Mark, error) {
 
 // commitCheckpoint makes the changes in snap durable: it syncs the files, commits the metadata, and removes the files
 // of dropped layers. It returns the committed mark. snap is the result of gatherCheckpoint, and is nil if nothing has
-// changed. An error fails the store. checkpointing is held.
+// changed. An error fails the store. The caller holds core.checkpointing.
 func (st *Store) commitCheckpoint(snap *checkpointData) (events.Mark, error) {
 	if snap == nil {
 		mark, _ := st.progress.currentCommitted()
@@ -105,7 +105,7 @@ func (st *Store) syncData(snap *checkpointData) error {
 }
 
 // gatherCheckpoint collects everything that differs from the metadata, as of the last applied message, and marks it as
-// clean: the caller must commit the result. It returns nil if nothing differs. applying is held.
+// clean: the caller must commit the result. It returns nil if nothing differs. The caller holds core.applying.
 func (st *Store) gatherCheckpoint() (*checkpointData, error) {
 	if err := st.core.usable(); err != nil {
 		return nil, err
@@ -140,7 +140,7 @@ func (st *Store) gatherCheckpoint() (*checkpointData, error) {
 
 // checkCommittable returns an internal error if a checkpoint would store metadata that do not describe the files: some
 // applied changes are not written yet, the position has gone back without a reason, or the references to layers are
-// broken. applying is held.
+// broken. The caller holds core.applying.
 func (st *Store) checkCommittable() error {
 	applied, committed := st.progress.applied.Position, st.progress.committed.mark.Position
 	switch {
@@ -154,7 +154,8 @@ func (st *Store) checkCommittable() error {
 	return nil
 }
 
-// stateRecord returns the state that a checkpoint stores. objects is the number of object records. applying is held.
+// stateRecord returns the state that a checkpoint stores. objects is the number of object records. The caller holds
+// core.applying.
 func (st *Store) stateRecord(objects uint64) state {
 	return state{
 		commit:       commitPoint{st.progress.applied, st.progress.seq},
@@ -227,7 +228,8 @@ func everyObject(_, _ uint64) bool { return true }
 
 // writeBackMost writes the dirty data to the disk in small pieces, so that the checkpoint's sync has little left to do
 // and does not delay other syncs. Entries are applied meanwhile, so it makes up to writebackPasses passes. It stops
-// after a pass that was so small that all of it could be in the disk's queue at once. checkpointing is held.
+// after a pass that was so small that all of it could be in the disk's queue at once. The caller holds
+// core.checkpointing.
 func (st *Store) writeBackMost() error {
 	for range writebackPasses {
 		pieces := inPieces(st.takeUnwritten(everyObject), pieceLoad)
@@ -317,8 +319,8 @@ func inPieces(objects []dirtyRange, load uint64) (pieces []dirtyRange) {
 }
 
 // writeBackPieces writes ranges of the layers' files from the page cache to the disk. While it waits for the oldest
-// piece, it keeps about writebackLoad bytes in flight, so that the disk stays busy. An error fails the store.
-// checkpointing is held.
+// piece, it keeps about writebackLoad bytes in flight, so that the disk stays busy. An error fails the store. The
+// caller holds core.checkpointing.
 func (st *Store) writeBackPieces(pieces []dirtyRange) error {
 	if err := st.core.usable(); err != nil {
 		return err

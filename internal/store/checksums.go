@@ -230,13 +230,13 @@ func (f *checksumFile) getInPage(page, first uint64, sums []Checksum, from origi
 	return nil
 }
 
-// readPage reads a page with its pending checksums. mu is held.
+// readPage reads a page with its pending checksums. The caller holds mu.
 func (f *checksumFile) readPage(page uint64, content *[BlockSize]byte) error {
 	return f.readPart(page, content, 0, BlockSize)
 }
 
 // readPart reads bytes [begin, end) of a page into the same place of content. Bytes beyond the file's end are zeroes.
-// It then overlays the page's pending checksums, which are set but not yet written. mu is held.
+// It then overlays the page's pending checksums, which are set but not yet written. The caller holds mu.
 func (f *checksumFile) readPart(page uint64, content *[BlockSize]byte, begin, end uint64) error {
 	part := content[begin:end]
 	n, err := f.file.ReadAt(part, int64(page*BlockSize+begin))
@@ -310,7 +310,7 @@ func (f *checksumFile) updateCache(page, first uint64, sums []Checksum) {
 	s.update(pageKey{f.id, page}, first, sums)
 }
 
-// setPending replaces a page's pending checksums, and accounts for their memory. mu is held.
+// setPending replaces a page's pending checksums, and accounts for their memory. The caller holds mu.
 func (f *checksumFile) setPending(page uint64, sums []pendingChecksum) {
 	memory.pending.Add(pendingBytes(sums) - pendingBytes(f.pending[page]))
 	switch {
@@ -330,7 +330,7 @@ func pendingBytes(sums []pendingChecksum) int64 {
 	return pendingPageBytes + int64(len(sums))*pendingChecksumBytes
 }
 
-// writePending writes to the file the checksums of a page that so far are only in memory. mu is held.
+// writePending writes to the file the checksums of a page that so far are only in memory. The caller holds mu.
 //
 // If they belong to consecutive blocks, only their own bytes are written, so that two stores which share the file never
 // undo each other's changes. Scattered checksums come only from entries, which never change a shared file. For those,
@@ -434,7 +434,7 @@ func (f *checksumFile) punch(from, to uint64) error {
 	return f.file.PunchHole(int64(first*BlockSize), int64((end-first)*BlockSize))
 }
 
-// dropPending forgets the pending checksums of pages [first, end). mu is held.
+// dropPending forgets the pending checksums of pages [first, end). The caller holds mu.
 func (f *checksumFile) dropPending(first, end uint64) {
 	if end-first <= uint64(len(f.pending)) { // walk the range or the map, whichever is smaller
 		for page := first; page < end; page++ {

@@ -73,7 +73,7 @@ func (cs *Clients) Policy() events.ClientPolicy {
 }
 
 // fold updates the client table with an entry that was just applied. After an operation it also drops what the table
-// says about images that no longer exist. applying is held.
+// says about images that no longer exist. The caller holds core.applying.
 func (cs *Clients) fold(e *events.Entry, position events.Position) {
 	if !clienttable.Concerns(e) {
 		return

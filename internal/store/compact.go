@@ -83,7 +83,7 @@ const unsavedBytes = 1 << 30
 // A checkpoint normally precedes the step. forJob is true if a user's job drives the work. The checkpoint is then
 // skipped as long as the job works on the same layers, has copied less than unsavedBytes since the last checkpoint, and
 // the disk has spare space. A job also gets every error, whereas background compaction tolerates some (see
-// handleStepError). compacting is held.
+// handleStepError). The caller holds core.compacting.
 func (c *Compactor) advance(ctx context.Context, forJob bool, next func(spaceBudget) (work, error)) (more bool, err error) {
 	if err := ctx.Err(); err != nil {
 		return false, err
@@ -203,7 +203,7 @@ func (c *Compactor) copyStep(ctx context.Context, step func() error) error {
 //
 // One is needed if a merge has moved objects to an upper layer since the last checkpoint. Their old blocks are free in
 // memory, but the stored metadata still point to them. So the copy could overwrite blocks that are read again after a
-// crash. A checkpoint is also taken once unsavedBytes have been copied. compacting is held.
+// crash. A checkpoint is also taken once unsavedBytes have been copied. The caller holds core.compacting.
 func (c *Compactor) checkpointBeforeCopy() error {
 	c.core.checkpointing.Lock() // wait for a running checkpoint, which has not committed yet
 	c.core.applying.Lock()
@@ -248,7 +248,7 @@ type work struct{ lower, upper *layer }
 // parent, so that those data are copied in (a pull). It returns the zero work if there is nothing to do.
 //
 // It considers only work that fits the budget of disk space, and may abandon a pull that no longer fits: see admitPull.
-// applying is held.
+// The caller holds core.applying.
 func (c *Compactor) nextWork(budget spaceBudget) (work, error) {
 	if err := c.core.usable(); err != nil || c.pinned() {
 		return work{}, err
@@ -284,7 +284,7 @@ func (c *Compactor) nextWork(budget spaceBudget) (work, error) {
 }
 
 // leftToJobs returns the layers that background compaction must not merge, because a job in its final phase merges them
-// at the job's own rate. applying is held.
+// at the job's own rate. The caller holds core.applying.
 func (c *Compactor) leftToJobs() layerSet {
 	left := layerSet{}
 	for _, j := range c.jobs.open() {
@@ -311,7 +311,7 @@ func (w work) movesNothing() bool {
 }
 
 // emptyMerges returns the pairs of layers that can be merged without copying data, because one of the two is empty. It
-// returns at most emptyMergesMax pairs, those with the oldest layers first. applying is held.
+// returns at most emptyMergesMax pairs, those with the oldest layers first. The caller holds core.applying.
 func (c *Compactor) emptyMerges() (all []work) {
 	leftToJob := c.leftToJobs()
 	mergeable := c.mergeable()
@@ -329,7 +329,7 @@ func (c *Compactor) emptyMerges() (all []work) {
 //
 // The merges must have been planned before the last checkpoint. After a merge, entries may write to the lower layer's
 // file. So the stored metadata must already say that no snapshot or restore point references that layer, or a crash
-// would bring back a snapshot with changed content. checkpointing and applying are held.
+// would bring back a snapshot with changed content. The caller holds core.checkpointing and core.applying.
 func (c *Compactor) mergeEmpty(planned []work) error {
 	for _, w := range c.emptyMerges() {
 		if !slices.Contains(planned, w) || w.upper.parent != w.lower { // the merge below it may have dropped its lower layer
@@ -391,7 +391,7 @@ func (img *Image) root() *layer {
 // the other images, and three kinds of error are swallowed.
 //
 // After a permanent error, w's layers are left alone until the store is reopened, and other work may follow at once.
-// After a lack of space, or an unreadable block, the step is retried later. applying is held.
+// After a lack of space, or an unreadable block, the step is retried later. The caller holds core.applying.
 func (c *Compactor) handleStepError(w work, more bool, err error) (bool, error) {
 	switch {
 	case err == nil || c.core.usable() != nil:
@@ -479,7 +479,7 @@ func (b spaceBudget) fitsMerge(w work) bool {
 // admitPull reports whether the disk has space for another step of a pull, which copies into a flattened clone the data
 // that it still reads from its former parent. The pull is not urgent, so it begins only if all of it fits. If other
 // writers use up the spare space after it has begun, admitPull abandons the pull, and schedules the data copied so far
-// to be freed again. applying is held.
+// to be freed again. The caller holds core.applying.
 func (c *Compactor) admitPull(img *Image, budget spaceBudget) bool {
 	l := img.root()
 	if !l.plan.measured { // only once, because it visits every object

@@ -280,8 +280,8 @@ func (c *Compactor) FreeSurplus(ctx context.Context) (more bool, err error) {
 
 // sweepStep frees some of the blocks that an aborted job has needlessly copied into a layer. It works on the first
 // layer in the list jobs.surplus, and takes that layer off the list when it is done. more is true if another step may
-// have work. save is true if the caller should take a checkpoint, which returns the freed blocks to the filesystem.
-// compacting is held.
+// have work. save is true if the caller should take a checkpoint, which returns the freed blocks to the filesystem. The
+// caller holds core.compacting.
 func (c *Compactor) sweepStep() (more, save bool, err error) {
 	if !c.hasSurplus() {
 		return false, false, nil

@@ -174,7 +174,7 @@ func (r *damageRecord) remove(at storedObject, blocks BlockSet) {
 	r.set(at, slices.DeleteFunc(found, func(f finding) bool { return f.blocks == nil }))
 }
 
-// set replaces an object's findings, and marks them for the next checkpoint. mu is held.
+// set replaces an object's findings, and marks them for the next checkpoint. The caller holds mu.
 func (r *damageRecord) set(at storedObject, found []finding) {
 	if r.objects == nil {
 		r.objects = make(map[storedObject][]finding)

@@ -47,7 +47,7 @@ func (r examined) unreadable() bool { return r.cause != nil && !r.mismatches() }
 
 // plan prepares an examination, a check of the given blocks of a layer against their checksums, which will read all of
 // them from the disk. It records their present version and flags. The reading happens later without a lock, and these
-// values then show whether the blocks have changed meanwhile. applying is held.
+// values then show whether the blocks have changed meanwhile. The caller holds core.applying.
 func (in *Integrity) plan(part storedBlocks) *examination {
 	o := part.layer.objects.get(part.index)
 	return &examination{
@@ -61,7 +61,8 @@ func (in *Integrity) plan(part storedBlocks) *examination {
 func (e *examination) notProven() BlockSet { return e.unproven.Union(e.provisional) }
 
 // unchanged reports whether the examined blocks are still as they were when the examination was planned: their object
-// has the same version, they are all allocated, and their checksums have the same flags. applying is held.
+// has the same version, they are all allocated, and their checksums have the same flags. The caller holds
+// core.applying.
 func (e *examination) unchanged() bool {
 	o := e.layer.objects.get(e.index)
 	if o == nil || o.version != e.version {
@@ -236,7 +237,7 @@ func (e *examination) where(match func(examined) bool) (blocks BlockSet) {
 //
 // Bad blocks are added to the known damage. Blocks that the disk has returned intact are removed from it. An unproven
 // block, which had no reliable checksum, becomes good if it matches its stored checksum. If e.protect is set, the
-// remaining unproven blocks get provisional checksums, which reveal later changes. applying is held.
+// remaining unproven blocks get provisional checksums, which reveal later changes. The caller holds core.applying.
 func (in *Integrity) settle(e *examination) error {
 	if err := in.adoptParentProofs(e); err != nil {
 		return err
@@ -273,13 +274,13 @@ func (e *examination) mayStore(r examined) bool {
 	return r.stored == noChecksum || r.stored.Fits(r.actual) || !e.layer.shared()
 }
 
-// prove makes the actual checksums of some blocks their stored ones. applying is held.
+// prove makes the actual checksums of some blocks their stored ones. The caller holds core.applying.
 func (in *Integrity) prove(at storedObject, blocks []examined) error {
 	return in.storeActual(at, blocks, at.layer.prove)
 }
 
 // storeActual stores the checksums that were computed from the bytes of some blocks. It locks their object, and calls
-// save for each group of consecutive blocks. blocks must be in ascending order. applying is held.
+// save for each group of consecutive blocks. blocks must be in ascending order. The caller holds core.applying.
 func (in *Integrity) storeActual(
 	at storedObject, blocks []examined, save func(o *object, index, first uint64, sums ...Checksum) error,
 ) error {
@@ -303,7 +304,8 @@ func (in *Integrity) storeActual(
 }
 
 // ready returns an error unless blocks can be checked or repaired now. That requires that the files hold exactly what
-// the objects' versions say, which is not so during a first sync or the replay after a crash. applying is held.
+// the objects' versions say, which is not so during a first sync or the replay after a crash. The caller holds
+// core.applying.
 func (in *Integrity) ready() error {
 	switch err := in.core.usable(); {
 	case err != nil:

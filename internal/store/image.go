@@ -223,7 +223,7 @@ func (img *Image) readObject(index, from uint64, p []byte) error {
 	return img.readApplied(index, from, p)
 }
 
-// readApplied reads a part of one object, without staged data. The stripe is held.
+// readApplied reads a part of one object, without staged data. The caller holds the object's lock.
 func (img *Image) readApplied(index, from uint64, p []byte) error {
 	if img.active.parent != nil {
 		img.core.chain.RLock()
@@ -462,7 +462,7 @@ func (s *Snapshot) change(f func()) {
 // Removed returns a channel that is closed when the snapshot is removed.
 func (s *Snapshot) Removed() <-chan struct{} { return s.removed }
 
-// usable checks that a range of the snapshot can be read. chain is held.
+// usable checks that a range of the snapshot can be read. The caller holds core.chain.
 func (s *Snapshot) usable(offset, length uint64) error {
 	if wait.Fired(s.removed) {
 		return fmt.Errorf("snapshot %q was removed: %w", s.Name(), ErrNotFound)

@@ -32,7 +32,7 @@ type Integrity struct {
 
 // tree returns the index of the layers that says which children each has, and what references it. The index is cached.
 // Every change to the layers or their references sets core.metaDirty, so the index is rebuilt on each call while that
-// flag is set. applying is held.
+// flag is set. The caller holds core.applying.
 func (in *Integrity) tree() *holderTree {
 	if in.cached == nil || in.core.metaDirty {
 		in.cached = newHolderTree(in.catalogue)
@@ -44,7 +44,7 @@ func (in *Integrity) tree() *holderTree {
 // record of which bytes came from other copies. It returns nil if neither has changed.
 //
 // It also drops the cached index of the layers if core.metaDirty says that the index may be outdated. So a checkpoint
-// must call gather before it clears that flag. applying is held.
+// must call gather before it clears that flag. The caller holds core.applying.
 func (in *Integrity) gather() func(*bbolt.Tx) error {
 	if in.core.metaDirty {
 		in.cached = nil
@@ -101,7 +101,7 @@ func (in *Integrity) Damaged() (all []Damage) {
 	return all
 }
 
-// appendDamage appends the known damage among some blocks. applying is held.
+// appendDamage appends the known damage among some blocks. The caller holds core.applying.
 func (in *Integrity) appendDamage(all []Damage, part storedBlocks) []Damage {
 	for _, f := range in.damage.findings(part.storedObject) {
 		if blocks := f.blocks.Intersect(part.blocks); blocks != nil {
@@ -277,7 +277,7 @@ type damagedObject struct {
 func (at storedObject) offset() uint64 { return at.index * at.layer.objectSize }
 
 // byImage merges consecutive elements of damage that concern the same object, and sorts the result by image name and
-// offset. It omits the damage of layers that no longer exist. applying is held.
+// offset. It omits the damage of layers that no longer exist. The caller holds core.applying.
 func (in *Integrity) byImage(damage []Damage) (all []damagedObject) {
 	for _, d := range damage {
 		at := storedObject{in.layers.byID[d.Layer], d.Index}

@@ -142,7 +142,7 @@ func (js *Jobs) open() []Job {
 	return slices.DeleteFunc(slices.Clone(all), func(j Job) bool { return !j.Open() })
 }
 
-// set replaces all jobs. applying is held.
+// set replaces all jobs. The caller holds core.applying.
 func (js *Jobs) set(all []Job) {
 	js.core.mu.Lock()
 	defer js.core.mu.Unlock()
@@ -204,7 +204,7 @@ func jobOf(intent events.Event) (id events.Position, ok bool) {
 }
 
 // check returns an error unless an intent about a job or a restore point can be applied. An intent about an existing
-// job must suit that job's state. applying is held.
+// job must suit that job's state. The caller holds core.applying.
 func (js *Jobs) check(intent events.Event) error {
 	if e, ok := intent.(events.JobCreated); ok {
 		return js.checkNew(e)
@@ -565,7 +565,7 @@ type surplus struct {
 // the list. An undecided job takes its layer off the list, because it needs the same blocks again.
 //
 // Only the owner runs jobs, but every copy tracks the surplus. Any copy may have been the owner, or may have copied the
-// owner's layers. applying is held.
+// owner's layers. The caller holds core.applying.
 func (js *Jobs) trackSurplus(j Job) {
 	if j.Intent.Type != events.JobFlatten && j.Intent.Type != events.JobCommit {
 		return
@@ -578,7 +578,7 @@ func (js *Jobs) trackSurplus(j Job) {
 	}
 }
 
-// addSurplus adds a layer to those that compaction must sweep. applying is held.
+// addSurplus adds a layer to those that compaction must sweep. The caller holds core.applying.
 func (js *Jobs) addSurplus(s surplus) {
 	if !slices.Contains(js.surplus, s) {
 		js.setSurplus(append(slices.Clone(js.surplus), s))

@@ -152,8 +152,8 @@ type checkpointData struct {
 }
 
 // gather begins to collect the data of a checkpoint: the files to sync, the records of the changed objects, and the
-// files and blocks to free after the commit. It marks all of these as saved, so the caller must commit the result.
-// applying is held.
+// files and blocks to free after the commit. It marks all of these as saved, so the caller must commit the result. The
+// caller holds core.applying.
 func (ls *layerStore) gather() *checkpointData {
 	ls.updateLayouts()
 	snap := &checkpointData{fresh: ls.files.takeFresh(), dropped: ls.dropped, freed: ls.freed}
@@ -178,7 +178,8 @@ func (ls *layerStore) gather() *checkpointData {
 }
 
 // updateLayouts finds the layers whose data or checksums have grown into a further file, because of the filesystem's
-// limit on the size of one file. It marks their records to be stored by the next checkpoint. applying is held.
+// limit on the size of one file. It marks their records to be stored by the next checkpoint. The caller holds
+// core.applying.
 func (ls *layerStore) updateLayouts() {
 	for _, l := range ls.byID {
 		if now := l.currentLayouts(); now != l.layouts {
@@ -264,7 +265,7 @@ type hole struct {
 
 // punchFreed returns to the filesystem the space of blocks that compaction has freed, now that a checkpoint has
 // recorded them as free. It skips the blocks that were allocated again meanwhile, and the layers that no longer exist
-// or whose files another directory shares. checkpointing and applying are held.
+// or whose files another directory shares. The caller holds core.checkpointing and core.applying.
 func (ls *layerStore) punchFreed(freed []hole) error {
 	own := map[*layer]bool{} // the layer still exists, and its file is not shared
 	for _, h := range freed {

@@ -113,7 +113,7 @@ func (m *Markers) changeDue(sequence uint64, set bool) error {
 }
 
 // storeDue durably writes the due marker, which says how far a delayed journal may have been applied. If set is true,
-// the marker holds sequence. Otherwise it is made invalid, which counts as having no marker. mu is held.
+// the marker holds sequence. Otherwise it is made invalid, which counts as having no marker. The caller holds mu.
 func (m *Markers) storeDue(sequence uint64, set bool) error {
 	b := encodeMarker(sequence)
 	if !set {

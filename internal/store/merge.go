@@ -10,7 +10,8 @@ import (
 //
 // An object that has changed since the last checkpoint (a dirty one) cannot be moved down, because a crash could then
 // expose the overwritten blocks of lower. again is true if the next step can follow at once. If it is false without an
-// error, only dirty objects remain, and they must wait for a checkpoint. checkpointing and applying are held.
+// error, only dirty objects remain, and they must wait for a checkpoint. The caller holds core.checkpointing and
+// core.applying.
 func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
 	upper.pulled = 0 // pulled data may move down again
 	upper.plan = pullPlan{}

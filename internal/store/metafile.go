@@ -32,7 +32,7 @@ func stampOf(file *os.File) (s fileStamp, err error) {
 	return s, nil
 }
 
-// checkUnchanged returns an error if the file is not as the last transaction has left it. mu is held.
+// checkUnchanged returns an error if the file is not as the last transaction has left it. The caller holds mu.
 func (m *metadata) checkUnchanged() error {
 	if m.broken != nil {
 		return m.broken

@@ -170,7 +170,7 @@ func (in *Integrity) makeOffer(id LayerID, index uint64, blocks BlockSet, o Offe
 
 // planOffer prepares an offer for some blocks of the layer id, without reading them yet. The result says which layers
 // store the blocks, and what is to be read. An offer that reads all blocks without returning their data also says where
-// this copy has its unverified blocks from ([Origin]). applying is held.
+// this copy has its unverified blocks from ([Origin]). The caller holds core.applying.
 func (in *Integrity) planOffer(id LayerID, index uint64, blocks BlockSet, o OfferOptions) (*draft, error) {
 	h, err := in.holderOf(id)
 	if err != nil {
@@ -254,8 +254,8 @@ func (in *Integrity) examineCached(d *draft, quiet bool) error {
 }
 
 // confirmAll reads again the blocks that have failed their checksums in the examinations parts. The first reading took
-// no lock, so a concurrent repair may have caused the mismatch. It then records all results, unless quiet is true.
-// applying is held.
+// no lock, so a concurrent repair may have caused the mismatch. It then records all results, unless quiet is true. The
+// caller holds core.applying.
 func (in *Integrity) confirmAll(parts []*examination, quiet bool) error {
 	for _, e := range parts {
 		again := *e
@@ -281,7 +281,7 @@ func (in *Integrity) runAll(parts []*examination) error {
 	return nil
 }
 
-// settleAll records the results of the examinations, unless quiet is set. applying is held.
+// settleAll records the results of the examinations, unless quiet is set. The caller holds core.applying.
 func (in *Integrity) settleAll(parts []*examination, quiet bool) error {
 	if quiet {
 		return nil
@@ -380,7 +380,7 @@ func (in *Integrity) Prove(ours Offer) (count uint64, err error) {
 //
 // If it has, the blocks are read again, and only those that still match are returned. If not, nothing is read, because
 // the bytes should be the same. A block that the disk has corrupted meanwhile then fails its new checksum, which is
-// right. applying is held.
+// right. The caller holds core.applying.
 func (in *Integrity) provable(part storedBlocks, sums map[uint64]Checksum, changed bool) (proven []examined, _ error) {
 	e := in.plan(part)
 	e.cached = true

@@ -26,7 +26,8 @@ type Origin struct {
 
 // origin returns where this copy has its unproven blocks from, which are those without a reliable checksum. parts are
 // the blocks in question. If some of their unproven blocks lie in a file that was inherited from the directory that
-// this one was cloned from, the result says so. Otherwise it describes the copy as a whole. applying is held.
+// this one was cloned from, the result says so. Otherwise it describes the copy as a whole. The caller holds
+// core.applying.
 func (in *Integrity) origin(parts []*examination) *Origin {
 	for _, e := range parts {
 		// The versions of a fork's shared layers precede its first claim. Any other shared file is this directory's own.
@@ -65,7 +66,7 @@ func (in *Integrity) inferredOrigin() *Origin {
 	return o
 }
 
-// forkedAt returns the position at which the history was forked from another, or zero. applying is held.
+// forkedAt returns the position at which the history was forked from another, or zero. The caller holds core.applying.
 func (p *progress) forkedAt() events.Position {
 	if len(p.tags) == 0 {
 		return 0
@@ -73,7 +74,7 @@ func (p *progress) forkedAt() events.Position {
 	return p.tags[0].Predecessor.Position
 }
 
-// entriesUpTo returns how many entries the history has up to a position. applying is held.
+// entriesUpTo returns how many entries the history has up to a position. The caller holds core.applying.
 func (p *progress) entriesUpTo(at events.Position) uint64 {
 	for _, t := range p.tags {
 		if t.Tag == at.Tag() {
@@ -85,7 +86,8 @@ func (p *progress) entriesUpTo(at events.Position) uint64 {
 
 // onlyOwnerUpTo returns the node of this site that has been the directory's only owner up to the position at, or "" if
 // there is no such node. Any copy that was filled at this site by then has its data from that node. After a change of
-// owner a copy may have data from several nodes, because a first sync continues across a take-over. applying is held.
+// owner a copy may have data from several nodes, because a first sync continues across a take-over. The caller holds
+// core.applying.
 func (p *progress) onlyOwnerUpTo(at events.Position) string {
 	if len(p.tags) == 0 || p.identity.History != string(p.identity.Directory) || at.Tag() > p.tags[len(p.tags)-1].Tag {
 		return ""
@@ -116,7 +118,7 @@ func (in *Integrity) recordFill() {
 
 // recordCorrection records the present time as that at which a repair has last replaced bytes that readers may have
 // seen: see [Integrity.Corrected]. unproven is true if the new bytes come from another copy that had no reliable
-// checksum for them. The [Origin] then says that this copy has just taken such blocks. applying is held.
+// checksum for them. The [Origin] then says that this copy has just taken such blocks. The caller holds core.applying.
 func (in *Integrity) recordCorrection(unproven bool) {
 	p := in.progress
 	record := p.provenance

@@ -24,7 +24,7 @@ func (in *Integrity) SetParent(folder string) {
 // inheritsOnlyData reports whether the examined blocks lie in a data file that this directory has inherited from the
 // one that it was cloned from, and whose checksum file is not shared by all users of the data file. It tells that from
 // the data file having more hard links than the checksum file. A repair by another of those directories then changes
-// the data here, but not the checksums. applying is held.
+// the data here, but not the checksums. The caller holds core.applying.
 func (in *Integrity) inheritsOnlyData(e *examination) bool {
 	if e.version > in.progress.forkedAt() {
 		return false
@@ -38,8 +38,8 @@ func (in *Integrity) inheritsOnlyData(e *examination) bool {
 //
 // It considers the examined blocks that have no reliable checksum here, or only a provisional one. If the bytes of such
 // a block match the parent's checksum, the block becomes good, both in the store and in e.results. That applies even if
-// the block fails its provisional checksum, because the parent may have repaired the shared bytes since. applying is
-// held.
+// the block fails its provisional checksum, because the parent may have repaired the shared bytes since. The caller
+// holds core.applying.
 func (in *Integrity) adoptParentProofs(e *examination) error {
 	undecided := e.notProven().Intersect(e.wanted)
 	if in.parent == "" || e.cached || undecided == nil {
@@ -88,7 +88,7 @@ func (in *Integrity) parentChecksums(at storedObject) []byte {
 
 // numberInParent returns the number under which the parent, the directory that this one was cloned from, has the data
 // file of l as a hard link. It returns zero if the parent does not have that file. Results are cached in
-// in.parentFiles. applying is held.
+// in.parentFiles. The caller holds core.applying.
 func (in *Integrity) numberInParent(l *layer) uint32 {
 	ours, err := os.Stat(layerPath(in.layers.files.dir, l.number))
 	if err != nil {

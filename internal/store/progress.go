@@ -54,7 +54,7 @@ type provenance struct {
 	Corrected events.Instant  `json:"corrected,omitzero"` // see [Integrity.Corrected]
 }
 
-// setProvenance changes the record, which the next checkpoint stores. applying is held.
+// setProvenance changes the record, which the next checkpoint stores. The caller holds core.applying.
 func (p *progress) setProvenance(record provenance) {
 	p.provenance = record
 	p.provenanceStale = true
@@ -212,7 +212,7 @@ func (p *progress) rewind(to events.Mark) error {
 	return nil
 }
 
-// beginSync adopts a source's history up to a mark. applying is held.
+// beginSync adopts a source's history up to a mark. The caller holds core.applying.
 func (p *progress) beginSync(identity Identity, mark events.Mark, tags []events.TagClaimed) {
 	p.syncing = true
 	p.core.metaDirty = true
@@ -274,8 +274,8 @@ func (p *progress) becomeReplacement(number uint64, keep string) error {
 	return nil
 }
 
-// gather adds the identity, the resync state and the changed tags to a checkpoint, and marks them as saved. applying is
-// held.
+// gather adds the identity, the resync state and the changed tags to a checkpoint, and marks them as saved. The caller
+// holds core.applying.
 func (p *progress) gather(c *commit) {
 	c.identity = p.identity
 	c.goneTags = p.goneTags

@@ -23,7 +23,7 @@ var ErrQuarantined = errors.New("it is quarantined here")
 
 // setQuarantine quarantines an image, so that no further changes of data are applied to it. An image that is already
 // quarantined keeps its first cause. But q can still move its first missing entry (From) back, and can declare that it
-// has no readable content at all (Absent). applying is held.
+// has no readable content at all (Absent). The caller holds core.applying.
 func (img *Image) setQuarantine(q Quarantine) {
 	q.Cause = strings.ToValidUTF8(q.Cause[:min(len(q.Cause), causeMax)], "")
 	if before := img.quarantine; before != nil {
@@ -36,8 +36,8 @@ func (img *Image) setQuarantine(q Quarantine) {
 }
 
 // quarantineDependents quarantines every image whose content or snapshots use the damaged layer bad, as having no
-// readable content. It also marks all restore points as partial, which makes them unusable in this copy. applying is
-// held.
+// readable content. It also marks all restore points as partial, which makes them unusable in this copy. The caller
+// holds core.applying.
 func (cat *catalogue) quarantineDependents(bad *layer, q Quarantine) {
 	q.Absent = true
 	cat.restorePoints.markPartial()
@@ -49,13 +49,15 @@ func (cat *catalogue) quarantineDependents(bad *layer, q Quarantine) {
 	}
 }
 
-// dependsOn reports whether a layer is in the chain of the image or of one of its snapshots. applying is held.
+// dependsOn reports whether a layer is in the chain of the image or of one of its snapshots. The caller holds
+// core.applying.
 func (img *Image) dependsOn(below *layer) bool {
 	return img.active.isAtOrAbove(below) ||
 		slices.ContainsFunc(img.snapshots, func(s *Snapshot) bool { return s.layer.isAtOrAbove(below) })
 }
 
-// lacksContent reports whether a snapshot covers entries that its quarantined image lacks. applying is held.
+// lacksContent reports whether a snapshot covers entries that its quarantined image lacks. The caller holds
+// core.applying.
 func (s *Snapshot) lacksContent() bool {
 	q := s.image.quarantine
 	return q != nil && (q.Absent || s.position >= q.From)
@@ -171,7 +173,7 @@ func (img *Image) distrust(kept map[*layer]bool) {
 
 // distrustImages flags the checksums of all blocks that entries may have been writing, in every image, as unreliable
 // (unproven). It is called when entries that a crash has interrupted will never be applied again, so that a block may
-// have changed without its checksum. applying is held.
+// have changed without its checksum. The caller holds core.applying.
 func (cat *catalogue) distrustImages() {
 	kept := cat.snapshotted()
 	cat.core.metaDirty = true // Close must not end the recovery before a checkpoint has this
@@ -220,8 +222,8 @@ type failedWrite struct {
 // failuresTolerated openings in a row.
 //
 // If the result is true, the failure is remembered for Close to record, and the caller must fail the store. entry is
-// the position of the entry that has failed, and last is that of the last entry that was being written with it.
-// applying is held.
+// the position of the entry that has failed, and last is that of the last entry that was being written with it. The
+// caller holds core.applying.
 func (f *failedFiles) tolerateWriteError(number uint32, entry, last events.Position, cause error) bool {
 	before := f.before[number]
 	recurs := before.count >= failuresTolerated && entry <= before.until
@@ -232,7 +234,7 @@ func (f *failedFiles) tolerateWriteError(number uint32, entry, last events.Posit
 	return true
 }
 
-// recordFailedWrite records the write that has failed the store. checkpointing and applying are held.
+// recordFailedWrite records the write that has failed the store. The caller holds core.checkpointing and core.applying.
 func (f *failedFiles) recordFailedWrite() {
 	if w := f.failedWrite; w != nil {
 		_ = f.recordFailure(w.number, w.until, w.cause) // on error, one more failure is tolerated
@@ -242,7 +244,7 @@ func (f *failedFiles) recordFailedWrite() {
 // recordFailure durably counts a failure of the layer file with the given number, and returns cause. It counts only
 // errors that may mean that the file will never work (see isPermanent). The count is cleared once a checkpoint reaches
 // the position until. If the count cannot be stored either, that error is returned too, and the problem is not confined
-// to one file. checkpointing is held.
+// to one file. The caller holds core.checkpointing.
 func (f *failedFiles) recordFailure(number uint32, until events.Position, cause error) error {
 	if !isPermanent(cause) {
 		return cause
@@ -257,7 +259,8 @@ func (f *failedFiles) recordFailure(number uint32, until events.Position, cause 
 	return errors.Join(cause, f.meta.storeFileFailures(f.failures))
 }
 
-// clearUpTo forgets the failures that a checkpoint at a position proves to be over. checkpointing is held.
+// clearUpTo forgets the failures that a checkpoint at a position proves to be over. The caller holds
+// core.checkpointing.
 func (f *failedFiles) clearUpTo(at events.Position) {
 	maps.DeleteFunc(f.failures, func(_ uint32, failure fileFailure) bool { return failure.until <= at })
 }

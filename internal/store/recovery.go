@@ -58,8 +58,8 @@ func (st *Store) beginRecovery() error {
 }
 
 // abandonRecovery ends the recovery after a crash, if one is in progress, when the interrupted entries will never be
-// replayed. The blocks that those entries may have been writing get their checksums flagged as unreliable. applying is
-// held.
+// replayed. The blocks that those entries may have been writing get their checksums flagged as unreliable. The caller
+// holds core.applying.
 func (st *Store) abandonRecovery() {
 	if st.Recovering() {
 		st.catalogue.distrustImages()

@@ -199,7 +199,7 @@ func (r *repair) takeAll(t Trust, offers []Offer) (early []Offer, err error) {
 // take repairs the known bad blocks for which the offer has an acceptable replacement, as decideRepair decides. It
 // returns the blocks that cannot be decided yet, because this copy has not reached the offer's version. The caller has
 // filled c with the facts about the offer's version, and take adds the facts about each block. A failed write is stored
-// in r.unwritten, and the other blocks are still tried. applying is held.
+// in r.unwritten, and the other blocks are still tried. The caller holds core.applying.
 func (r *repair) take(offer *Offer, c repairCase, t Trust) (early BlockSet, err error) {
 	h := r.in.tree().holders[r.in.layers.byID[offer.Layer]]
 	if !h.intact {
@@ -256,7 +256,7 @@ func usableBlocks(offer *Offer, l *layer) map[uint64]OfferedBlock {
 
 // reread checks blocks that are recorded as damaged once more, and returns an examination whose results list only those
 // that are still bad. failedBefore says that the disk has failed to read them. Then only their checksums are read,
-// because entries would have to wait while the disk fails again. applying is held.
+// because entries would have to wait while the disk fails again. The caller holds core.applying.
 func (r *repair) reread(part storedBlocks, failedBefore bool) (*examination, error) {
 	e := r.in.plan(part)
 	if failedBefore {
@@ -272,7 +272,7 @@ func (r *repair) reread(part storedBlocks, failedBefore bool) (*examination, err
 
 // do carries out the decision about one bad block. It writes the replacement if the action is to take the offered
 // block, and otherwise only counts the outcome in r.result. An offered block that has no reliable checksum is stored
-// without one. applying is held.
+// without one. The caller holds core.applying.
 func (r *repair) do(action repairAction, with replacement) error {
 	switch action {
 	case refuseBlock:
@@ -400,7 +400,7 @@ func (r *repair) finish() error {
 
 // completeIfUnchanged stores the new checksum of a repaired block, after its data were synced without a lock. It does
 // nothing if an entry or a merge has changed the block meanwhile. Such a block either is still bad, or no longer needs
-// the repair. applying is held.
+// the repair. The caller holds core.applying.
 func (r *repair) completeIfUnchanged(with replacement) error {
 	if !with.allocated().Has(with.block) || !r.in.damage.blocks(with.storedObject).Has(with.block) {
 		return nil

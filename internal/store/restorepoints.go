@@ -109,7 +109,7 @@ func (p *RestorePoints) usable(at events.Position) (*RestorePoint, error) {
 }
 
 // replace replaces the retention settings and the list of restore points. It drops the layers that only the removed
-// points have referenced. applying is held.
+// points have referenced. The caller holds core.applying.
 func (p *RestorePoints) replace(retention events.HistoryConfigured, points []*RestorePoint) {
 	was := p.layerRefs
 	p.layerRefs = make(map[LayerID]int, len(was))
@@ -158,7 +158,7 @@ func (p *RestorePoints) adopt(retention events.HistoryConfigured, points []*Rest
 }
 
 // markPartial marks all restore points as partial, which makes them unusable in this copy. It is called when a layer
-// that they may use lacks content. applying is held.
+// that they may use lacks content. The caller holds core.applying.
 func (p *RestorePoints) markPartial() {
 	points := slices.Clone(p.points)
 	for i, point := range points {
@@ -357,8 +357,8 @@ type jobsAndPoints struct {
 	gonePoints []events.Position
 }
 
-// gatherJobsAndPoints collects the jobs and points that differ from the metadata, and marks them as saved. applying is
-// held.
+// gatherJobsAndPoints collects the jobs and points that differ from the metadata, and marks them as saved. The caller
+// holds core.applying.
 func gatherJobsAndPoints(js *Jobs, p *RestorePoints) (c jobsAndPoints) {
 	if js.stale {
 		all := js.all

@@ -93,9 +93,11 @@ func Replace(fsys vfs.FS, dir string) (done bool, err error) {
 	return true, nil
 }
 
-// prepareReplacement returns the resync record of dir's staging copy, or zero if there is none. If that copy is to
-// replace the store in dir, it prepares both. A corrupt staging copy is ignored while the store in dir exists, because
-// no replacement has begun then.
+// prepareReplacement reads whether the staging copy next to dir is to replace the store in dir. It returns the staging
+// copy's record of that decision, or zero if there is no staging copy. If the replacement is decided, it also preserves
+// the old store's trash (see preserveTrash).
+//
+// A corrupt staging copy is ignored as long as the store in dir exists, because the replacement cannot have begun then.
 func prepareReplacement(fsys vfs.FS, dir string) (resync, error) {
 	st, err := Open(fsys, StagingDir(dir))
 	if errors.Is(err, ErrNotFound) {
@@ -116,7 +118,8 @@ func prepareReplacement(fsys vfs.FS, dir string) (resync, error) {
 	return state, errors.Join(err, st.Close())
 }
 
-// replace retains the store in dir under the name keep, or erases it, and renames the staging copy to dir.
+// replace renames the staging copy to dir. If dir still exists, the old store in it is first moved to a sibling folder
+// with the name keep, or is erased if keep is empty. It can be repeated after a crash.
 func replace(fsys vfs.FS, dir, keep string) error {
 	there, err := fsys.Exists(dir)
 	if err != nil {
@@ -172,8 +175,9 @@ func RefusedFolders(fsys vfs.FS, dir string) ([]string, error) {
 	return folders, nil
 }
 
-// Retire moves the store in dir to a [RefusedDir] named keep, or destroys it if keep is empty. It also destroys the
-// staging copy, the store of local images, and a fork.
+// Retire takes the store in dir out of use. It retains the store in a sibling folder with the name keep (see
+// [RefusedDir]), or destroys it if keep is empty. It also destroys the staging copy, the store of local images, and any
+// [Fork] that was being built for dir.
 func Retire(fsys vfs.FS, dir, keep string) (err error) {
 	if keep == "" {
 		err = destroyAny(fsys, dir)
@@ -220,9 +224,12 @@ func (st *Store) BecomeReplacementInJournal(keep string) error {
 // follows.
 const trashCopyPrefix = "removed-"
 
-// preserveTrash prepares the store in dir to be replaced by fresh, which inherits the trash retention. Unless the old
-// store is retained whole, it is reduced to its trash and moved away. A damaged old store is ignored, because the
-// resync is meant to discard it. One that is [Unavailable] is an error, and stays.
+// preserveTrash saves the trash, the removed images that are still retained, before the store in dir is replaced by the
+// store fresh. If fresh has no retention period, it gets the old store's. Unless the old store is going to be retained
+// whole, it is reduced to its trash and moved to a sibling folder, provided that the trash has an image.
+//
+// A damaged old store is ignored, because the resync is meant to discard it. An old store that is merely [Unavailable]
+// causes an error, and stays where it is.
 func preserveTrash(fsys vfs.FS, dir string, fresh *Store) error {
 	old, err := Open(fsys, dir)
 	if Unavailable(err) {
@@ -253,7 +260,8 @@ func preserveTrash(fsys vfs.FS, dir string, fresh *Store) error {
 	return moveToRefused(fsys, dir, name)
 }
 
-// moveToRefused renames a store to an unused [RefusedDir] name.
+// moveToRefused durably renames the store in dir to the sibling folder in which replaced copies are retained (see
+// [RefusedDir]). If the folder with the given name exists, it appends the first free number to the name.
 func moveToRefused(fsys vfs.FS, dir, name string) error {
 	candidate := name
 	for n := 1; ; n++ {
@@ -279,7 +287,7 @@ func (st *Store) trashMissing(newer *Store) {
 	if st.Identity().History != newer.Identity().History {
 		return
 	}
-	st.abandonRecovery() // while the images that it concerns are still there
+	st.abandonRecovery() // it flags the images' half-written blocks, so it must precede their removal
 	at := stamp{position: st.progress.applied.Position, time: st.progress.applied.Time}
 	for _, img := range slices.Collect(maps.Values(st.catalogue.images)) {
 		_, there := newer.Image(img.id)

@@ -59,7 +59,8 @@ func (t ScheduleTable) Has(id events.SnapshotID) bool {
 	return found
 }
 
-// holder returns the index of the element of Snapshots that has a snapshot. IDs ascend through the whole list.
+// holder returns the index of the element of t.Snapshots that lists the snapshot id, and whether there is one. A binary
+// search works, because the IDs ascend through the whole list.
 func (t ScheduleTable) holder(id events.SnapshotID) (int, bool) {
 	byLastID := func(s ScheduledSnapshot, id events.SnapshotID) int { return cmp.Compare(s.IDs[len(s.IDs)-1], id) }
 	i, _ := slices.BinarySearchFunc(t.Snapshots, id, byLastID)
@@ -95,7 +96,7 @@ type schedules struct {
 	ignored bool // in a [Fork]: schedules belong to its source, and so their snapshots are ordinary ones here
 }
 
-// setSchedules replaces the table. applying is held.
+// setSchedules replaces the table. The caller holds core.applying.
 func (cat *catalogue) setSchedules(t ScheduleTable) {
 	cat.core.mu.Lock()
 	defer cat.core.mu.Unlock()
@@ -104,8 +105,9 @@ func (cat *catalogue) setSchedules(t ScheduleTable) {
 	cat.core.metaDirty = true
 }
 
-// checkSchedule checks an intent of [events.RevisionSchedules] against the table. It leaves the settings to the owner:
-// whether they are valid may depend on a node's time zones, and all copies must come to the same result.
+// checkSchedule returns an error unless an intent that sets, removes or runs a schedule fits the table of schedules. It
+// does not validate a schedule's settings, which only the owner does. Their validity may depend on the time zones that
+// a node knows, whereas this check must have the same result in every copy.
 func (cat *catalogue) checkSchedule(intent events.Event) error {
 	t := cat.schedules.table
 	var name string // of the schedule that must exist
@@ -129,7 +131,9 @@ func (cat *catalogue) checkSchedule(intent events.Event) error {
 	return nil
 }
 
-// applySchedule validates and applies an intent of [events.RevisionSchedules].
+// applySchedule validates and applies an intent that sets, removes or runs a schedule. A run takes snapshots, and
+// before holds the versions that it expects of their images. A [Fork] ignores its source's schedules
+// (schedules.ignored), and only takes the snapshots.
 func (cat *catalogue) applySchedule(intent events.Event, at stamp, before []events.Position) error {
 	if err := cat.checkSchedule(intent); err != nil && !cat.schedules.ignored {
 		return corrupt("entry %v cannot be applied: %w", at.position, err)
@@ -148,7 +152,9 @@ func (cat *catalogue) applySchedule(intent events.Event, at stamp, before []even
 	return nil
 }
 
-// after returns the table after a validated intent that was published at a time.
+// after returns the table that results from a validated intent that sets, removes or runs a schedule. t itself is not
+// modified. published is the time of the intent's entry. A run adds its snapshots and, unless it was started manually,
+// advances the time up to which the schedule is done.
 func (t ScheduleTable) after(intent events.Event, published events.Instant) ScheduleTable {
 	t.Schedules = slices.Clone(t.Schedules)
 	switch e := intent.(type) {
@@ -174,7 +180,7 @@ func (t ScheduleTable) after(intent events.Event, published events.Instant) Sche
 	return t
 }
 
-// unschedule takes a snapshot that is removed or renamed out of the table. applying is held.
+// unschedule takes a snapshot that is removed or renamed out of the table. The caller holds core.applying.
 func (cat *catalogue) unschedule(id events.SnapshotID) {
 	t := cat.schedules.table
 	i, found := t.holder(id)
@@ -215,7 +221,7 @@ func (cat *catalogue) loadSchedules(tx *bbolt.Tx) error {
 	return cat.adoptSchedules(t)
 }
 
-// gather adds the table to a checkpoint if it has changed. applying is held.
+// gather adds the table to a checkpoint if it has changed. The caller holds core.applying.
 func (s *schedules) gather(c *commit) {
 	if !s.stale {
 		return

@@ -50,7 +50,9 @@ func (in *Integrity) Recheck(id LayerID, index uint64, blocks BlockSet) ([]Damag
 	return checked.Damage, err
 }
 
-// check checks the blocks that choose returns.
+// check reads blocks from the disk, and compares them with their checksums. The function choose selects the blocks. It
+// is called once, with core.applying held, and gets the index of the layers and of what references them. The reading
+// then happens without that lock.
 func (in *Integrity) check(o CheckOptions, choose func(*holderTree) []storedBlocks) (out Checked, err error) {
 	var planned []*examination
 	err = in.locked(func() error {
@@ -75,8 +77,11 @@ func (in *Integrity) check(o CheckOptions, choose func(*holderTree) []storedBloc
 // confirmedBlocks is how many blocks are read again at a time while the applier waits.
 const confirmedBlocks = 256
 
-// checkObject runs an examination, confirms what it may have seen only halfway through a change, and adds the results
-// to out.
+// checkObject reads the blocks of the examination e, compares them with their checksums, and adds the results to out.
+//
+// It reads without a lock, so a block may seem bad only because it was being changed. Such doubtful blocks are read
+// again while nothing can change them, and only that result counts. If the object has changed during the first reading,
+// the results for the other blocks are counted, but are not recorded in the store.
 func (in *Integrity) checkObject(e *examination, o CheckOptions, out *Checked) error {
 	if o.SkipUnproven {
 		skipped := e.notProven().Except(e.known) // known damage is read even if it is unproven
@@ -116,7 +121,9 @@ func (in *Integrity) checkObject(e *examination, o CheckOptions, out *Checked) e
 	return nil
 }
 
-// confirm examines blocks again while nothing can change them. applying is held.
+// confirm checks suspect blocks against their checksums once more, now that nothing can change them, and adds the
+// results to out. It skips the blocks that no intact image, snapshot, restore point or trash entry shows any more. The
+// caller holds core.applying.
 func (in *Integrity) confirm(part storedBlocks, o CheckOptions, out *Checked) error {
 	part.blocks = part.blocks.Intersect(in.tree().shownIntact(part.storedObject))
 	if part.blocks == nil {
@@ -129,7 +136,9 @@ func (in *Integrity) confirm(part storedBlocks, o CheckOptions, out *Checked) er
 	return in.conclude(e, o.Quiet, out)
 }
 
-// conclude adds an examination's results to out, and records them unless quiet is set. applying is held.
+// conclude adds the numbers of bad and unproven blocks that the examination e has found to out. Unless quiet is true,
+// it also updates the store's known damage with the results, and adds the bad blocks to out.Damage. The caller holds
+// core.applying.
 func (in *Integrity) conclude(e *examination, quiet bool, out *Checked) error {
 	bad := e.where(func(r examined) bool { return r.state == BlockBad })
 	out.Bad += uint64(bad.Count())
@@ -163,7 +172,8 @@ func (in *Integrity) Totals() Totals {
 	return t
 }
 
-// lacksChecksums reports whether a block that a scrub would read has its unproven bit. applying is held.
+// lacksChecksums reports whether some block still has no usable checksum (its unproven bit is set). It counts only the
+// blocks that a scrub would read, which are those that intact content shows. The caller holds core.applying.
 func (in *Integrity) lacksChecksums() (lacks bool) {
 	if !in.progress.consistent() {
 		return true // it is not yet known what shows them
@@ -184,8 +194,9 @@ func (in *Integrity) lacksChecksums() (lacks bool) {
 	return lacks
 }
 
-// RecentBytes is [Integrity.Totals] without the damage. It never waits, so that a hung disk blocks no status. While the
-// store is being changed, the bytes are those of an earlier call of either.
+// RecentBytes returns the totals of [Integrity.Totals], except for the number of damaged blocks. It never waits, so
+// that a hung disk does not block a status request. If the store is being changed at the moment, it returns the values
+// that were computed last.
 func (in *Integrity) RecentBytes() Totals {
 	if !in.core.applying.TryLock() {
 		last := &in.layers.summed
@@ -195,7 +206,7 @@ func (in *Integrity) RecentBytes() Totals {
 	return in.layers.sum()
 }
 
-// sum returns the bytes of all layers, and remembers them. applying is held.
+// sum returns the bytes of all layers, and remembers them. The caller holds core.applying.
 func (ls *layerStore) sum() (t Totals) {
 	for _, l := range ls.byID {
 		t.StoredBytes += l.used * BlockSize

@@ -49,7 +49,8 @@ func (ps *parcels) remove(spent []events.ImageFilled) {
 	}
 }
 
-// loadParcels finds the sealed parcels that replay may need, and deletes all others.
+// loadParcels lists the parcels in the store's folder when the store is opened. It keeps the complete (sealed) parcels
+// whose entry may still be applied, and deletes all others.
 func (cat *catalogue) loadParcels() error {
 	ps := &cat.parcels
 	names, err := ps.fs.ReadDir(ps.dir)
@@ -68,8 +69,9 @@ func (cat *catalogue) loadParcels() error {
 	return err
 }
 
-// takeSpentParcels returns the parcels that no later entry can use. They may be deleted once a checkpoint has the present
-// state. applying is held.
+// takeSpentParcels removes from the store's list, and returns, the parcels that no later entry can use, because their
+// image has content or is gone. Their folders may be deleted only once a checkpoint has stored the present state,
+// because replay may need them until then. The caller holds core.applying.
 func (cat *catalogue) takeSpentParcels() (spent []events.ImageFilled) {
 	cat.parcels.sealed = slices.DeleteFunc(cat.parcels.sealed, func(e events.ImageFilled) bool {
 		if cat.mayBeFilled(e.Image) {
@@ -81,7 +83,8 @@ func (cat *catalogue) takeSpentParcels() (spent []events.ImageFilled) {
 	return spent
 }
 
-// mayBeFilled reports whether an image is yet to be created, or has never had any content. applying is held.
+// mayBeFilled reports whether an image may still get its content from a parcel. That is so if the image is yet to be
+// created, or if it exists, is not quarantined, and has never had any content. The caller holds core.applying.
 func (cat *catalogue) mayBeFilled(id events.ImageID) bool {
 	img := cat.images[id]
 	if img == nil {
@@ -95,7 +98,9 @@ func (cat *catalogue) mayBeFilled(id events.ImageID) bool {
 	return img.quarantine == nil
 }
 
-// checkParcel is the part of [Store.Check] that depends on this copy. applying is held.
+// checkParcel returns an error unless this copy can give an image the content of a parcel, as the entry e says. The
+// image must still be empty, have the parcel's size and no features, and this copy must have the complete parcel. The
+// caller holds core.applying.
 func (cat *catalogue) checkParcel(e events.ImageFilled) error {
 	img := cat.images[e.Image]
 	switch {
@@ -111,7 +116,9 @@ func errImageChanged() error {
 	return fault.New(fault.Busy, "the image was changed or removed while it was being filled")
 }
 
-// fillImage puts an image on the layer of a parcel. The files are linked, so the parcel stays whole for a replay.
+// fillImage gives an image the content of a parcel. The parcel's files become a new layer, whose objects get the
+// entry's version, and the image gets an empty layer on top to write to. The files are hard-linked rather than moved,
+// so the parcel stays whole in case the entry is replayed after a crash.
 func (cat *catalogue) fillImage(img *Image, e events.ImageFilled, at stamp) (err error) {
 	if img.quarantine != nil {
 		cat.layers.next += 2 // other copies use two numbers: for the parcel's layer, and for the one on top
@@ -147,12 +154,14 @@ func (cat *catalogue) fillImage(img *Image, e events.ImageFilled, at stamp) (err
 	return nil
 }
 
-// isOnParcel reports whether fillImage has made the layer and its parent, which then have consecutive numbers. After a
-// rollback, which also sets a floor, their numbers are further apart.
+// isOnParcel reports whether the layer lies directly on a layer that was made from a parcel. fillImage creates the two
+// together, so they have consecutive numbers, and it gives the upper one a floor (a default version for its objects). A
+// rollback also sets a floor, but then the numbers are further apart.
 func (l *layer) isOnParcel() bool { return l.floor != 0 && l.parent.id+1 == l.id }
 
-// markLinks durably creates the markers of new files (see freshSuffix) for the names under which the files of from are
-// about to be linked to l.
+// markLinks prepares for hard-linking the files of the layer from under the names of the layer l. For each of those
+// names it durably creates the marker of a new file, so that [Open] deletes the links if a crash comes before the next
+// checkpoint.
 func (f *layerFiles) markLinks(l, from *layer) error {
 	for _, name := range from.names() {
 		_, suffix, _ := strings.Cut(filepath.Base(name), ".")

@@ -7,9 +7,12 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// markShortFiles durably makes the unproven blocks bad that lie beyond the end of their files. Otherwise a write at a
-// higher offset would turn them into a hole, whose zeroes nothing checks. No crash leaves such blocks: data are synced
-// before the checkpoint that allocates them, and a layer's file never shrinks.
+// markShortFiles finds allocated blocks that lie beyond the end of their layer's file, when the store is opened, and
+// durably marks them as bad.
+//
+// This matters for blocks without a reliable checksum. A later write at a higher offset would extend the file, and they
+// would then read as zeroes without any error. Such blocks are always real damage, and never the result of a crash:
+// data are synced before the checkpoint that allocates them, and the store never shrinks a layer's file.
 func (ls *layerStore) markShortFiles(meta *metadata) error {
 	var c commit
 	for _, l := range ls.byID {
@@ -30,8 +33,8 @@ func (ls *layerStore) markShortFiles(meta *metadata) error {
 	})
 }
 
-// markBlocksBeyondEnd marks the blocks that the layer's file lacks, adds the changed objects to c, and syncs the
-// checksums.
+// markBlocksBeyondEnd marks as bad the allocated blocks that lie beyond the end of the layer's file. It adds the
+// changed objects to the transaction c, and syncs the checksum file.
 func (l *layer) markBlocksBeyondEnd(c *commit) error {
 	lost, err := l.blocksBeyondEnd()
 	if err != nil || len(lost) == 0 {
@@ -52,7 +55,9 @@ type lostBlocks struct {
 	blocks BlockSet
 }
 
-// blocksBeyondEnd returns the lost blocks of a layer that has unproven blocks, or may get some in its recovery.
+// blocksBeyondEnd returns the allocated blocks that the layer's file lacks because it is too short. It looks only at a
+// layer that has blocks without a reliable checksum, or that may get some during its recovery from a crash. In any
+// other layer, the checksums reveal the loss.
 func (l *layer) blocksBeyondEnd() (lost []lostBlocks, _ error) {
 	if l.used == 0 || (l.unproven == 0 && !l.interrupted.Load()) {
 		return nil, nil
@@ -76,8 +81,12 @@ func (l *layer) blocksBeyondEnd() (lost []lostBlocks, _ error) {
 	return lost, err
 }
 
-// markLost records blocks as damaged, and makes the unproven ones among them fail their checks. One that has a checksum
-// keeps it, because a repair recognises the right bytes by it, and another store may share it.
+// markLost records as damaged some blocks of an object that are missing from the layer's file. It also ensures that
+// they fail their checks, which a block that is flagged as unproven otherwise never does.
+//
+// Such a block gets the mark for bad blocks if it has no checksum. If it has one, it keeps it, and is flagged as
+// provisional instead, so that the checksum is enforced. A repair recognises the right bytes by that checksum, and
+// another store that shares the file may rely on it.
 func (l *layer) markLost(index uint64, blocks BlockSet) error {
 	o := l.objects.get(index)
 	sums := make([]Checksum, l.objectSize/BlockSize)

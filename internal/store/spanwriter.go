@@ -51,7 +51,8 @@ type plannedSpan struct {
 	next   int // index of the object's next span in plan.spans; -1: none
 }
 
-// object returns an object's index in the plan, and adds it with its current state if it is new.
+// object returns the index in p.objects of an image's object. If the plan has not touched the object yet, it adds the
+// object with its current version and no changes.
 func (p *plan) object(img *Image, index uint64) int {
 	place := plannedPlace{img, index}
 	if i, ok := p.places[place]; ok {
@@ -69,7 +70,9 @@ func (p *plan) object(img *Image, index uint64) int {
 	return i
 }
 
-// add plans a span of an object.
+// add appends s, the part of a change that lies in one object, to that object's list of changes in the plan. object is
+// an index into p.objects. Unless s is to be skipped, the object's planned version becomes that of s. If s changes
+// data, add also counts the bytes to be written.
 func (p *plan) add(object int, s plannedSpan) {
 	o := &p.objects[object]
 	at := len(p.spans)
@@ -146,7 +149,9 @@ type spanWriter struct {
 	missing  int    // objects that have become missing
 }
 
-// writeImage executes one image's work, and stores the result in it.
+// writeImage writes the planned changes of one image to its layer, and stores the outcome in work. locked is true if
+// the caller holds the image's object locks. After a failure the layer is flagged as interrupted, because its blocks
+// may be half written.
 func (w *spanWriter) writeImage(p *plan, work *imageWork, locked bool) {
 	w.layer = work.image.active
 	work.err = w.writeObjects(p, work.objects, locked)
@@ -159,9 +164,9 @@ func (w *spanWriter) writeImage(p *plan, work *imageWork, locked bool) {
 	w.missing = 0
 }
 
-// writeObjects changes objects in index order, except that the one written farthest into the file goes first. If the
-// filesystem cannot hold a file that large, this fails before anything else has changed. locked is true if the caller
-// holds the objects' stripes.
+// writeObjects writes the planned changes of one image's objects, in the order of their indices. However, the object
+// whose data lie farthest into the file goes first. So if the filesystem cannot hold a file that large, the call fails
+// before anything else has changed. locked is true if the caller holds the objects' locks.
 func (w *spanWriter) writeObjects(p *plan, objects []plannedObject, locked bool) error {
 	farthest := p.farthest(objects)
 	inOrder := [...][]plannedObject{objects[farthest : farthest+1], objects[:farthest], objects[farthest+1:]}
@@ -180,7 +185,8 @@ func (w *spanWriter) writeObjects(p *plan, objects []plannedObject, locked bool)
 	return nil
 }
 
-// farthest returns the index of the last object that receives data, or 0 if none does.
+// farthest returns the place in objects of the last object that receives data, as opposed to only discards. objects are
+// sorted, so that object is written farthest into the file. It returns 0 if no object receives data.
 func (p *plan) farthest(objects []plannedObject) int {
 	for i := len(objects) - 1; i > 0; i-- {
 		for s := objects[i].first; s >= 0; s = p.spans[s].next {
@@ -192,7 +198,8 @@ func (p *plan) farthest(objects []plannedObject) int {
 	return 0
 }
 
-// writeObject changes a single object. Its stripe is held.
+// writeObject writes the planned changes of a single object, and then sets its new version. The caller holds the
+// object's lock.
 func (w *spanWriter) writeObject(p *plan, planned *plannedObject) error {
 	if planned.changes {
 		if err := w.change(w.layer.objects.ensure(planned.index), p, planned); err != nil {
@@ -204,8 +211,10 @@ func (w *spanWriter) writeObject(p *plan, planned *plannedObject) error {
 	return nil
 }
 
-// finish sets the version of an object whose data have been changed, unstages it, and notifies waiters. The object's
-// stripe has been held since before the data changed, so a reader always sees either the staged or the applied data.
+// finish completes the planned changes of an object whose data have been written. It sets the object's version, drops
+// the in-memory (staged) data that readers saw until now, and notifies the callers that wait for that version. The
+// caller has held the object's lock since before the data changed, so a reader always sees either the staged or the
+// written data.
 func (w *spanWriter) finish(p *plan, planned *plannedObject) {
 	if planned.changes {
 		o := w.layer.objects.ensure(planned.index)
@@ -219,7 +228,8 @@ func (w *spanWriter) finish(p *plan, planned *plannedObject) {
 	w.unstage(planned.image, planned.index, p.last)
 }
 
-// change executes an object's planned spans in order, merging consecutive writes. It does not set the version.
+// change executes the planned changes of one object in journal order. Consecutive writes are collected and written
+// together, so that bytes which a later one overwrites are never written. It does not set the object's version.
 func (w *spanWriter) change(o *object, p *plan, planned *plannedObject) error {
 	for i := planned.first; i >= 0; i = p.spans[i].next {
 		s := &p.spans[i]
@@ -240,7 +250,8 @@ func (w *spanWriter) change(o *object, p *plan, planned *plannedObject) error {
 	return w.flush(o, planned.index)
 }
 
-// flush writes an object's pending writes, with one call per contiguous run.
+// flush writes the writes that were collected in w.writes to an object, with one call for each contiguous range. Any
+// deferred punch of discarded blocks comes first, because it would otherwise erase the new data.
 func (w *spanWriter) flush(o *object, index uint64) error {
 	if len(w.writes) == 0 {
 		return nil
@@ -257,7 +268,9 @@ func (w *spanWriter) flush(o *object, index uint64) error {
 	return nil
 }
 
-// writeRun writes adjacent segments, the end first: see writeObjects.
+// writeRun writes one contiguous range of an object, whose data are the adjacent segments in run. It writes the partial
+// block at the end, then the whole blocks, and then the partial block at the start. The end goes first so that a file
+// which would become too large fails before anything else has changed.
 func (w *spanWriter) writeRun(o *object, index uint64, run segments) error {
 	from := uint64(run[0].from)
 	to := uint64(run[len(run)-1].to)
@@ -281,7 +294,9 @@ func (w *spanWriter) reset() {
 	w.writes = w.writes[:0]
 }
 
-// applyNonWrite applies a discard, a zeroing or a pattern. Unlike writes, these are not merged.
+// applyNonWrite applies to one object a discard, a zeroing, or the write of a repeated pattern. The range of a discard
+// is collected in w.holes, so that adjacent ranges are punched out of the file together. Before the other two kinds,
+// that deferred punch is carried out.
 func (w *spanWriter) applyNonWrite(o *object, img *Image, s *plannedSpan) error {
 	l := w.layer
 	from := s.span.from
@@ -330,9 +345,12 @@ func (p *plan) firstOf(img *Image) stamp {
 	return p.spans[first].stamp
 }
 
-// applyInLogOrder applies an image's planned changes in log order until one fails, and returns its stamp and error.
+// applyInLogOrder applies an image's planned changes one at a time, in journal order, until one fails. It returns the
+// entry that has failed, and its error. It is used after writing them together has failed, to find the first entry that
+// the file rejects.
+//
 // Within an entry the last object goes first, so that an entry beyond the largest file size fails before any of it is
-// written.
+// written. locked is true if the caller holds the image's object locks.
 func (w *spanWriter) applyInLogOrder(p *plan, img *Image, objects []plannedObject, locked bool) (refused stamp, err error) {
 	byIndex := func(o plannedObject, index uint64) int { return cmp.Compare(o.index, index) }
 	for first, end := 0, 0; first < len(p.spans); first = end {
@@ -352,7 +370,8 @@ func (w *spanWriter) applyInLogOrder(p *plan, img *Image, objects []plannedObjec
 	return stamp{}, nil
 }
 
-// applySpan applies a single change to an object.
+// applySpan applies s, the part of one change that lies in one object, and sets the object's version. It takes the
+// object's lock, unless locked says that the caller holds it.
 func (w *spanWriter) applySpan(planned *plannedObject, s *plannedSpan, locked bool) error {
 	if s.action != actionApply {
 		return nil // it is there already
@@ -377,7 +396,9 @@ func (w *spanWriter) applySpan(planned *plannedObject, s *plannedSpan, locked bo
 	return nil
 }
 
-// unstage removes an object's staged data up to a position, once they are applied or never will be. Its stripe is held.
+// unstage drops the in-memory (staged) data of an object's entries up to the position to, once these entries are
+// applied or never will be. It also notifies the callers that wait for the object's version. The caller holds the
+// object's lock.
 func (w *spanWriter) unstage(img *Image, index uint64, to events.Position) {
 	img.stripe(index).unstageTo(index, to)
 	w.waiters.objectChanged(img, index)
@@ -387,7 +408,8 @@ func (w *spanWriter) unstage(img *Image, index uint64, to events.Position) {
 // deferred, but it must precede the next write to them.
 type holes struct{ from, to uint64 }
 
-// add adds the whole blocks of a range.
+// add adds the whole blocks among bytes [from, to) of the layer's file to the range that is waiting to be punched. If
+// they do not directly follow that range, it punches the old range first, and starts a new one.
 func (h *holes) add(l *layer, from, to uint64) error {
 	from = (from + BlockSize - 1) / BlockSize * BlockSize
 	to = to / BlockSize * BlockSize
@@ -421,7 +443,8 @@ const (
 	groupLoad    = 512 << 10 // see writeLoad; one object may have more
 )
 
-// groupSize returns how many of the leading objects are changed together as one group.
+// groupSize returns how many of the leading objects are written together while their locks are held. That is at least
+// one, at most groupObjects, and no more than amount to groupLoad bytes.
 func groupSize(objects []plannedObject) int {
 	n := 1
 	load := objects[0].load
@@ -445,9 +468,12 @@ type scattered struct {
 	index, first uint64
 }
 
-// writeGroup changes some objects of an image under their stripes. locked is true if the caller holds the stripes.
-// Objects that receive only whole blocks are written together, and their blocks are allocated only after all writes
-// have succeeded.
+// writeGroup writes the planned changes of a few objects of one image. It holds their locks (stripes) throughout, and
+// takes them unless locked says that the caller has.
+//
+// The objects that receive only writes of whole blocks are written together, to save system calls. Their blocks are
+// marked as allocated only after all those writes have succeeded. Each other object, which the field mixed marks, is
+// written by itself.
 func (w *spanWriter) writeGroup(p *plan, objects []plannedObject, locked bool) error {
 	if !locked {
 		img, stripes := objects[0].image, stripesOf(objects)
@@ -474,7 +500,8 @@ func (w *spanWriter) writeGroup(p *plan, objects []plannedObject, locked bool) e
 	return nil
 }
 
-// gather adds an object's writes to the scatter, without the parts that later writes cover.
+// gather adds an object's planned writes to w.scatter, the list of writes that go to the file together. It merges
+// adjacent writes, and leaves out the bytes that later writes overwrite. All the writes must be of whole blocks.
 func (w *spanWriter) gather(p *plan, planned *plannedObject) {
 	defer w.reset()
 	for i := planned.first; i >= 0; i = p.spans[i].next {
@@ -495,7 +522,8 @@ func (w *spanWriter) gather(p *plan, planned *plannedObject) {
 	}
 }
 
-// writeGathered writes the scatter to the layer's file, and then allocates its blocks.
+// writeGathered writes the writes that were collected in w.scatter to the layer's file. It then gives the written
+// blocks their checksums, and marks them as allocated.
 func (w *spanWriter) writeGathered() error {
 	l := w.layer
 	s := &w.scatter

@@ -67,7 +67,9 @@ func (c *change) span(index, objectSize uint64) span {
 	}
 }
 
-// segment returns the part of the change in a span as a staged segment.
+// segment returns the part of the change that lies in the range s of one object, in the form in which pending changes
+// are kept in memory. position is that of the change's entry. The segment refers to the change's data, and does not
+// copy them.
 func (c *change) segment(s span, position events.Position) segment {
 	g := segment{from: uint32(s.from), to: uint32(s.to), hole: c.kind == discarding, position: position}
 	switch c.kind {
@@ -91,7 +93,9 @@ func (c *change) part(s span) []byte {
 	return c.data[start:][:s.to-s.from]
 }
 
-// stage makes a change visible to readers, in all its objects at once. It ignores one beyond the largest image size.
+// stage makes a change that is logged but not yet applied visible to readers, by keeping it in memory. It becomes
+// visible in all its objects at once. position is that of its entry. A change that ends beyond the largest possible
+// image is ignored.
 func (img *Image) stage(c *change, position events.Position) {
 	if c.offset+c.length > ObjectsMax*img.objectSize {
 		return
@@ -113,7 +117,8 @@ func (img *Image) stage(c *change, position events.Position) {
 	}
 }
 
-// unstage removes everything that an entry has staged, if it is void or its image is quarantined.
+// unstage removes the in-memory data with which the entry at position was made visible to readers before being applied.
+// It is for an entry that will never be applied, because its run is incomplete or its image is quarantined.
 func (img *Image) unstage(c *change, position events.Position) {
 	if c.offset+c.length > ObjectsMax*img.objectSize {
 		return
@@ -127,7 +132,8 @@ func (img *Image) unstage(c *change, position events.Position) {
 	}
 }
 
-// unstageTo removes an object's segments that were staged up to a position. The stripe is held.
+// unstageTo removes an object's staged changes, which readers see from memory, for all entries up to a position. The
+// caller holds s.mu.
 func (s *stripe) unstageTo(index uint64, position events.Position) {
 	segs, ok := s.staged[index]
 	if !ok {
@@ -141,7 +147,8 @@ func (s *stripe) unstageTo(index uint64, position events.Position) {
 	}
 }
 
-// unstage removes the segments that the entry at position staged in a span. The stripe is held.
+// unstage removes the staged changes, which readers see from memory, that the entry at position has in the range p of
+// one object. The caller holds s.mu.
 func (s *stripe) unstage(p span, position events.Position) {
 	segs, ok := s.staged[p.index]
 	if !ok {
@@ -277,7 +284,7 @@ func (s segments) read(p []byte, at uint64) {
 	}
 }
 
-// remove removes the segments within [from, to) that the entry at position staged.
+// remove returns s without the segments in bytes [from, to) that came from the entry at position. It modifies s.
 func (s segments) remove(from, to uint32, position events.Position) segments {
 	first := s.search(from)
 	if first == 0 && len(s) > 0 { // fast path: sequential writes are applied in order

@@ -207,10 +207,11 @@ func (st *Store) NewJournal() bool {
 	return st.progress.newJournal
 }
 
-// JournalReplaced durably records that the journal's stream is empty. It resets the safe marker first, so that after a
-// crash in between the stream is replaced again.
+// JournalReplaced durably records that the journal's stream has been emptied, so that [Store.NewJournal] becomes false.
+// It first resets the marker of how far the journal is safe, which still points into the old stream. If a crash comes
+// between the two steps, NewJournal is still true, and the stream is simply emptied again.
 func (st *Store) JournalReplaced() error {
-	safe, _ := st.markers.RecordedSafe() // its position stays, as in ContinueAfter
+	safe, _ := st.markers.RecordedSafe() // its position stays, so that no tag is claimed twice
 	if err := st.markers.reset(safe, 0); err != nil {
 		return err
 	}
@@ -223,9 +224,12 @@ func (st *Store) JournalReplaced() error {
 }
 
 // ContinueAfter durably records that the journal continues after the message at sequence. The messages between the last
-// checkpoint and there are abandoned. The safe marker keeps its position, because a tag must never be claimed twice. If
-// necessary it is raised to just after the checkpoint, as evidence of the abandoned messages until the next marker is
-// written.
+// checkpoint and that one are abandoned, and will never be applied.
+//
+// The marker of how far the journal was safe keeps its position, because it may be the only trace of a tag in the
+// abandoned messages, and a tag must never be claimed twice. If that position is not beyond the checkpoint, it is
+// raised to just after the checkpoint. It then serves as evidence that messages were abandoned, until the next marker
+// is written.
 func (st *Store) ContinueAfter(sequence uint64) error {
 	st.core.applying.Lock()
 	st.abandonRecovery()
@@ -247,9 +251,12 @@ func (st *Store) ContinueAfter(sequence uint64) error {
 	return st.markers.reset(safe, sequence)
 }
 
-// ContinueIn durably records that the message after sequence continues the last checkpoint, in a journal that another
-// copy writes. The caller must have verified this, and nothing may have been applied since the checkpoint. The journal
-// then need not be replaced ([Store.NewJournal]). The safe and due markers are adjusted to the new sequence.
+// ContinueIn durably records where this copy continues in a journal that another copy writes: the message after
+// sequence directly follows the last checkpoint. The caller must have verified this, and nothing may have been applied
+// since that checkpoint. [Store.NewJournal] becomes false, because the journal need not be replaced.
+//
+// The two [Markers], which say how far the journal is safe and how far a delayed journal may have been applied, are
+// translated to the new sequence numbers.
 func (st *Store) ContinueIn(sequence uint64) error {
 	mark, oldSequence := st.Committed()
 	if sequence == oldSequence && !st.NewJournal() {
@@ -281,7 +288,8 @@ func (st *Store) ContinueIn(sequence uint64) error {
 	return nil
 }
 
-// FrontLog returns the number of the front log ring recorded in the metadata, or zero for none.
+// FrontLog returns the number of the front log ring that the metadata name, or zero for none. That ring may hold writes
+// which the journal lacks.
 func (st *Store) FrontLog() (number uint64, err error) {
 	err = st.meta.view(func(tx *bbolt.Tx) error {
 		if !hasFrontLog(tx) {
@@ -300,8 +308,8 @@ func (st *Store) FrontLog() (number uint64, err error) {
 	return number, err
 }
 
-// SetFrontLog durably records the number of a front log ring, or zero for none. It may be called concurrently with any
-// other method.
+// SetFrontLog durably records the number of the front log ring, which may hold writes that the journal lacks. Zero
+// means that there is none. It may be called concurrently with any other method.
 func (st *Store) SetFrontLog(number uint64) error {
 	if err := st.core.usable(); err != nil {
 		return err
@@ -435,11 +443,12 @@ func (st *Store) Unfinished() []Operation {
 }
 
 // Check validates an operation's intent against the applied messages, and returns the versions that its entry must
-// expect. It reads only metadata and the filesystem's size limit, and changes nothing. The owner and recovery decide by
-// it, and Apply makes the same check. An error has one of the codes exists, not_found, busy, usage, read_only and
-// no_space.
+// expect. It reads only metadata and the filesystem's size limit, and changes nothing. The owner calls it before it
+// logs an operation, and so does a new owner before it finishes the operations of its predecessor. Apply makes the same
+// check. An error has one of the codes exists, not_found, busy, usage, read_only and no_space.
 //
-// A number that the intent assigns must be new, but need not be the next one.
+// The number that an intent gives to a new image or snapshot must be higher than all earlier ones, but need not be the
+// next one.
 func (st *Store) Check(intent events.Event) (before []events.Position, err error) {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
@@ -489,8 +498,8 @@ func (st *Store) Outline() (Outline, error) {
 	return st.catalogue.outline(st.operations.unfinished), nil
 }
 
-// ChangedSince counts the objects of images that changed after a position of this history, also before a snapshot. What
-// a clone inherits counts only for its parent.
+// ChangedSince counts the objects of all images that have changed after the position p of this history. It includes the
+// changes that now lie in the layer of a snapshot. The objects that a clone inherits are counted only for its parent.
 func (st *Store) ChangedSince(p events.Position) (objects uint64) {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
@@ -513,11 +522,13 @@ func (st *Store) ChangedSince(p events.Position) (objects uint64) {
 	return objects
 }
 
-// LastWritten returns the position of the last change to the data of any image.
+// LastWritten returns the position of the last change to the data of any image. A clone or a rollback counts as such a
+// change: its position is a layer's floor.
 func (st *Store) LastWritten() (last events.Position) {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
-	replayed := st.clients.All().Replayed // a replayed write keeps its first version
+	// A write that a client has replayed keeps the version that it first had, so its position is recorded separately.
+	replayed := st.clients.All().Replayed
 	for id, img := range st.catalogue.images {
 		last = max(last, replayed[id])
 		for l := img.active; l != nil; l = l.parent {
@@ -538,12 +549,14 @@ func (img *Image) HasLater(p events.Position) bool {
 	return img.Version() > p || img.active.changedSince(p)
 }
 
-// ContentVersion returns the newest version among the image's objects. All copies agree on it, whichever layers
-// they have merged.
+// ContentVersion returns the newest version among the image's objects. It counts only the versions that the image
+// shows, and not those that a rollback or a shrink has hidden in lower layers. So all copies agree on the result,
+// whichever layers they have merged.
 func (img *Image) ContentVersion() events.Position {
 	img.core.applying.Lock()
 	defer img.core.applying.Unlock()
-	newest := img.versionOf(0) // a floor covers the first object at least
+	// A clone or a rollback gives its version to the objects without listing them, and always to the first one.
+	newest := img.versionOf(0)
 	for l := img.active; l != nil; l = l.parent {
 		l.objects.each(0, func(index uint64, o *object) bool {
 			if o.version > newest {
@@ -556,7 +569,8 @@ func (img *Image) ContentVersion() events.Position {
 }
 
 // Timeline returns a text that changes whenever an image may have gone back in time: at a rollback or a restore, and at
-// a claim that may have lost entries. Writes, compaction and orderly promotions keep it. No two images have the same.
+// a claim that may have lost entries. Writes, compaction and orderly promotions do not change it. No two images have
+// the same text.
 func (st *Store) Timeline(img *Image) string {
 	var lossy events.Tag
 	for _, t := range st.Tags() {
@@ -567,8 +581,9 @@ func (st *Store) Timeline(img *Image) string {
 	return fmt.Sprintf("%s/%d/%d", st.Identity().ImageUUID(img.id), lossy, img.newestFloor())
 }
 
-// newestFloor returns the version of the image's last rebase, or zero. A merge may move a floor to another layer, but
-// never drops the newest one.
+// newestFloor returns the version of the last entry that has replaced the image's whole content, such as a clone, a
+// rollback or a restore, or zero if there is none. Such an entry leaves its version as the floor of a layer. A merge
+// may move a floor to another layer, but never drops the newest one.
 func (img *Image) newestFloor() events.Position {
 	img.core.applying.Lock()
 	defer img.core.applying.Unlock()
@@ -579,11 +594,12 @@ func (img *Image) newestFloor() events.Position {
 	return l.floor
 }
 
-// ShownVersions returns a text that changes whenever a change to what an image's reads show is applied. It walks all
-// objects, and nothing is applied meanwhile.
+// ShownVersions returns a text that changes whenever an applied entry changes what reads of an image return. If a clone
+// serves the image's reads, the text covers that clone. It visits all objects, and no entry is applied meanwhile.
 func (st *Store) ShownVersions(img *Image) string {
 	shown := img.readTarget()
-	// A replayed write keeps its first version, which need not be the image's newest.
+	// A write that a client has replayed keeps the version that it first had, which need not be the image's newest. So
+	// the position of the last replay is included too.
 	return fmt.Sprint(img.Version(), shown.id, shown.Version(), shown.ContentVersion(), st.clients.All().Replayed[shown.id])
 }
 
@@ -602,7 +618,8 @@ func (st *Store) ImagesChangedSince(p events.Position) []events.ImageID {
 	return changed
 }
 
-// changedSince reports whether a layer, or one below it, has a floor or an object version after p.
+// changedSince reports whether the layer or one of its ancestors was changed after the position p. A change is an
+// object with a later version, or a later floor, which is the version that a clone or a rollback gives to all objects.
 func (l *layer) changedSince(p events.Position) (changed bool) {
 	for ; l != nil && !changed; l = l.parent {
 		changed = l.floor > p

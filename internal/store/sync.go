@@ -97,7 +97,9 @@ func (st *Store) BeginSync(start SyncStart) error {
 	return nil
 }
 
-// adopt does the work of [Store.BeginSync], except for the checkpoint.
+// adopt gives an empty store the state with which a first sync begins: the source's history, position, images,
+// snapshots, layers, jobs, restore points, clients and schedules, but no data. It validates that state first. An image
+// that is too large for this filesystem is quarantined. It changes only memory, and the caller takes the checkpoint.
 func (st *Store) adopt(start SyncStart) error {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
@@ -151,7 +153,8 @@ func (st *Store) adopt(start SyncStart) error {
 	return nil
 }
 
-// check returns the start's records, and rejects a start that no correct source can have sent.
+// check validates the state that the source of a first sync has sent, and returns the records of its images, snapshots
+// and layers. It rejects a state that no correct source can have had.
 func (s *SyncStart) check() (*records, error) {
 	rs := &records{images: slices.Clone(s.Images), snapshots: slices.Clone(s.Snapshots), layers: slices.Clone(s.Layers)}
 	rs.next.image = s.NextImage
@@ -200,8 +203,8 @@ func checkUnfinished(unfinished []Operation, jobs []Job, at events.Position) err
 	return nil
 }
 
-// NeedsLayer reports whether a first sync must copy a layer's objects. It need not if all images that depend on the
-// layer are quarantined as absent.
+// NeedsLayer reports whether a first sync must copy a layer's objects. It need not if every image that uses the layer
+// is quarantined as having no readable content.
 func (st *Store) NeedsLayer(id LayerID) bool {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
@@ -218,10 +221,13 @@ func (st *Store) NeedsLayer(id LayerID) bool {
 	return false
 }
 
-// InstallObject replaces an object of a layer with a copy, whose blocks keep their states. The next checkpoint makes it
-// durable. An object beyond the image's end as of the sync's start is ignored, because replay creates it. A copy older
-// than the sync's start is [ErrStale], and an inconsistent one has the code [fault.Corrupt]. If the file permanently
-// rejects the data, the images that depend on the layer are quarantined, and the result is nil.
+// InstallObject stores an object that a first sync has copied from its source, in place of whatever the layer has at
+// that index. Blocks that were bad or had no reliable checksum at the source stay so. The next checkpoint makes the
+// object durable.
+//
+// An object that lies beyond the image's end as of the sync's start is ignored, because replay creates it. An object
+// that is older than the sync's start is [ErrStale], and one that contradicts itself has the code [fault.Corrupt]. If
+// the file permanently rejects the data, the images that depend on the layer are quarantined, and the result is nil.
 func (st *Store) InstallObject(layer LayerID, index uint64, c ObjectCopy) error {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
@@ -261,7 +267,9 @@ func (st *Store) InstallObject(layer LayerID, index uint64, c ObjectCopy) error 
 	return nil
 }
 
-// install writes a copy into the layer. The object's stripe is held.
+// install replaces an object of the layer by c, which a first sync has copied from its source. It writes the data, and
+// takes over the version and the state of each block. blocks and hidden are c's validated bitmaps of allocated and of
+// discarded blocks. The caller has locked the object.
 func (l *layer) install(index uint64, c ObjectCopy, blocks, hidden *bitmap) error {
 	base := index * l.objectSize
 	if o := l.objects.get(index); o != nil && o.blocks != nil {
@@ -317,14 +325,17 @@ func (st *Store) Consistent() bool {
 	return st.progress.consistent()
 }
 
-// Complete reports whether the store holds a state that the directory really had. A store that waits for its first sync
-// is [Store.Consistent] but empty. The mark is read first, because a sync may begin in between.
+// Complete reports whether the store holds a state that the directory really had. [Store.Consistent] is not enough for
+// that, because it is also true of an empty store that still waits for its first sync. The applied mark is read first.
+// In the other order, a sync that began between the two reads would make the store seem complete.
 func (st *Store) Complete() bool { return st.Applied() != (events.Mark{}) && st.Consistent() }
 
-// EndSync durably ends a first sync: all objects are installed, and replay may begin. reached is the source's
-// [Store.Applied] after its objects were listed. Objects that the source dropped before then were not listed, so the
-// store is not consistent until replay gets there. logged is the end of the source's journal at that time. If an
-// installed object claims a later position, replay would wait for it forever, so EndSync fails with [fault.Corrupt].
+// EndSync durably ends a first sync: all objects are installed, and replay may begin.
+//
+// reached is the source's [Store.Applied] after it had listed its objects. Objects that the source dropped before then
+// were not copied, so this store is not consistent until replay gets to that position. logged is the end of the
+// source's journal at that time. If an installed object claims to include a later position, replay would wait for that
+// position forever, so EndSync fails with [fault.Corrupt].
 func (st *Store) EndSync(reached, logged events.Position) error {
 	if err := st.progress.endSync(reached, logged); err != nil {
 		return fmt.Errorf("end the first sync: %w", err)
@@ -359,9 +370,13 @@ func (st *Store) Layers() []LayerRecord {
 	return st.catalogue.layerRecords()
 }
 
-// Continues checks that an interrupted first sync, which began with the layers in begunWith, can resume from this start
-// and keep the objects that it has copied. No layer may have been merged, none may have been split again (the source
-// was killed before it saved a merge), and none may be mergeable, because a partial merge would be undetectable.
+// Continues returns an error unless an interrupted first sync can resume and keep the objects that it has copied. s is
+// the source's present state, and begunWith lists the source's layers when the sync began.
+//
+// A merge moves objects between layers, so the source must not have merged any during the interruption. Three things
+// show that it may have. A layer is gone, or has another parent. An old layer has reappeared, because the source was
+// killed before it had saved a merge. Or a layer could be merged now, in which case a partial merge cannot be ruled
+// out.
 func (s *SyncStart) Continues(begunWith []LayerRecord) error {
 	now := make(map[LayerID]LayerRecord, len(s.Layers))
 	known := make(map[LayerID]bool, len(begunWith))
@@ -439,8 +454,9 @@ func decodeListing(data []byte, out any) error {
 	return nil
 }
 
-// checkListing counts the elements of a JSON object's lists without retaining them. It rejects a list longer than
-// listedMax, and more than maxTokens tokens in all.
+// checkListing protects against a JSON object from another site that would take too much memory to decode. It counts
+// the elements of the object's lists without retaining them. It rejects a list that is longer than listedMax, and more
+// than maxTokens tokens in all.
 func checkListing(data []byte, maxTokens int) error {
 	dec := json.NewDecoder(bytes.NewReader(data))
 	dec.UseNumber()

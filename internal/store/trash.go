@@ -48,7 +48,9 @@ func (tr *Trash) SetRetention(retention time.Duration) error { return tr.set(ret
 // StopRetaining durably disables the trash for images that are removed from now on. Those already in it stay.
 func (tr *Trash) StopRetaining() error { return tr.set(tr.Retention(), true) }
 
-// set durably changes the settings. It does nothing if they are unchanged, or if the retention stays zero.
+// set durably changes the trash's settings: how long removed images are retained, and whether it has stopped accepting
+// further images. It does nothing if the settings are unchanged, or if the retention stays zero, which disables the
+// trash.
 func (tr *Trash) set(retention time.Duration, stopped bool) error {
 	tr.core.mu.RLock()
 	unchanged := tr.retention == retention && tr.stopped == stopped
@@ -120,13 +122,15 @@ func (tr *Trash) Drop(match func(*Trashed) bool) error {
 	return err
 }
 
-// mayRetain reports whether the trash has a retention, and the image's content here is complete. applying is held.
+// mayRetain reports whether a removed image can go to the trash. The trash must have a retention period, and this store
+// must have the image's complete content. It does not if the image is quarantined or local, or if a first sync has not
+// caught up. The caller holds core.applying.
 func (tr *Trash) mayRetain(img *Image) bool {
 	hasContent := img.quarantine == nil && !img.has(events.FeatureLocal)
 	return tr.retention > 0 && hasContent && tr.progress.consistent()
 }
 
-// retain puts an image that was just removed into the trash. applying and chain are held.
+// retain puts an image that was just removed into the trash. The caller holds core.applying and core.chain.
 func (tr *Trash) retain(img *Image, at stamp) {
 	record := img.record()
 	record.Parent = 0 // the parent snapshot may now be removed
@@ -141,7 +145,8 @@ func (tr *Trash) retain(img *Image, at stamp) {
 	tr.core.metaDirty = true
 }
 
-// add appends a trash entry, with a snapshot of the image's content.
+// add appends the entry t for a removed image to the trash. It gives the entry a snapshot of the image's last content,
+// through which that content can still be read.
 func (tr *Trash) add(img *Image, t Trashed) {
 	t.Content = &Snapshot{
 		catalogue: tr.catalogue, objectSize: img.objectSize, image: img,
@@ -153,7 +158,7 @@ func (tr *Trash) add(img *Image, t Trashed) {
 	tr.images = append(tr.images, &t)
 }
 
-// forget drops an image from the trash. applying and chain are held.
+// forget drops an image from the trash. The caller holds core.applying and core.chain.
 func (tr *Trash) forget(gone *Trashed) {
 	tr.core.mu.Lock()
 	tr.images = slices.DeleteFunc(slices.Clone(tr.images), func(t *Trashed) bool { return t == gone })
@@ -165,7 +170,7 @@ func (tr *Trash) forget(gone *Trashed) {
 }
 
 // takeRecord returns the trash's encoded record and marks it as saved, or returns nil if the metadata are up to date.
-// applying is held.
+// The caller holds core.applying.
 func (tr *Trash) takeRecord() []byte {
 	if !tr.stale {
 		return nil

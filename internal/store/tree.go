@@ -63,7 +63,10 @@ func (h holder) name() string {
 // mergeGroup is layers that compaction may merge into one, from the top down. The result has the top's number.
 type mergeGroup []*layer
 
-// newHolderTree builds the tree. applying is held.
+// newHolderTree builds an index of a store's layers. It records the children of each layer, and its holder: the image,
+// snapshot, restore point or trash entry that references it. It also divides the layers into the groups that compaction
+// may merge into one. A layer joins its child's group if it has no holder and only that one child. The caller holds
+// core.applying.
 func newHolderTree(cat *catalogue) *holderTree {
 	layers := cat.layers.byID
 	t := &holderTree{holders: make(map[*layer]holder, len(layers)), children: make(map[*layer][]*layer, len(layers))}
@@ -90,7 +93,9 @@ func newHolderTree(cat *catalogue) *holderTree {
 	return t
 }
 
-// addHolders adds the holders. The best kind comes last, so that it replaces the others of the same layer.
+// addHolders records for each referenced layer what references it: a trash entry, a restore point, an image or a
+// snapshot. Only one is recorded for a layer. They are added in this order, so that a later kind replaces an earlier
+// one, because other copies are more likely to have the same content under the later kind.
 func (t *holderTree) addHolders(cat *catalogue) {
 	for _, gone := range cat.trash.images {
 		l := gone.Content.layer
@@ -116,8 +121,10 @@ func (t *holderTree) addHolders(cat *catalogue) {
 	}
 }
 
-// visit calls f with each holder that shows some of blocks, which l stores or shows, and with those blocks. It goes on
-// above a holder only if f returns true.
+// visit finds what can read some blocks of an object, which the layer l stores or shows. It walks from l up through its
+// descendants, and drops the blocks that each of them overwrites or hides. For each layer that has a holder (an image,
+// a snapshot, a restore point or a trash entry), it calls f with the blocks that are left. It continues above that
+// layer only if f returns true.
 func (t *holderTree) visit(l *layer, index uint64, blocks BlockSet, f func(h holder, blocks BlockSet) (above bool)) {
 	if blocks == nil {
 		return
@@ -130,7 +137,8 @@ func (t *holderTree) visit(l *layer, index uint64, blocks BlockSet, f func(h hol
 	}
 }
 
-// shown returns those of an object's stored blocks that something shows. The others may hold anything: see moveDown.
+// shown returns those of an object's stored blocks that can be read through an image, a snapshot, a restore point or
+// the trash. The other blocks may hold anything, because an interrupted merge may have overwritten them: see moveDown.
 func (t *holderTree) shown(at storedObject) (shown BlockSet) {
 	t.visit(at.layer, at.index, at.allocated(), func(_ holder, blocks BlockSet) bool {
 		shown = shown.Union(blocks)
@@ -139,8 +147,9 @@ func (t *holderTree) shown(at storedObject) (shown BlockSet) {
 	return shown
 }
 
-// shownIntact is shown without the blocks that only quarantined content shows. Such files may hold parts of entries
-// that were never applied.
+// shownIntact returns those of an object's stored blocks that can be read through an image, a snapshot, a restore point
+// or the trash. It omits the blocks that only quarantined content shows, because those may hold parts of entries that
+// were never applied.
 func (t *holderTree) shownIntact(at storedObject) (shown BlockSet) {
 	t.visit(at.layer, at.index, at.allocated(), func(h holder, blocks BlockSet) bool {
 		if h.intact {
@@ -221,8 +230,9 @@ func (h heldBlocks) showing(index uint64) Showing {
 	}
 }
 
-// holdersOf returns the holders that show some of the stored blocks, the best name first. It does not look above a
-// holder for which enough is true.
+// holdersOf returns the holders (snapshots, images, restore points and trash entries, in this order) through which some
+// of the given stored blocks can be read, each with those blocks. The search goes up from the layer that stores the
+// blocks. It does not continue above a holder for which the function enough returns true. enough may be nil.
 func (t *holderTree) holdersOf(part storedBlocks, enough func(holder) bool) (all []heldBlocks) {
 	stored := part.blocks.Intersect(part.allocated())
 	t.visit(part.layer, part.index, stored, func(h holder, blocks BlockSet) bool {

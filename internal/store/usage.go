@@ -60,8 +60,9 @@ type Removal struct {
 // Folder returns the store's folder.
 func (st *Store) Folder() string { return st.dir }
 
-// Usage computes what each layer is retained for. It works on a copy of the layers' bitmaps, which it takes in short
-// steps, so entries are applied meanwhile. Blocks that they or a merge change in that time may be counted wrongly.
+// Usage computes how many bytes of each layer are retained for images, snapshots, restore points and the trash. It
+// works on a copy of the layers' bitmaps, which it takes in short steps, so that entries can be applied meanwhile.
+// Blocks that an entry or a merge changes during that time may be counted wrongly.
 func (st *Store) Usage(ctx context.Context) (Usage, error) {
 	c, err := st.copyLayout(ctx)
 	if err != nil {
@@ -70,7 +71,8 @@ func (st *Store) Usage(ctx context.Context) (Usage, error) {
 	return Usage{Layers: c.usage()}, nil
 }
 
-// UsageAndRemovals is [Store.Usage] with the removals.
+// UsageAndRemovals returns what [Store.Usage] does. It also computes, for each image, snapshot, named restore point and
+// image in the trash, how many bytes its removal would free.
 func (st *Store) UsageAndRemovals(ctx context.Context) (Usage, error) {
 	c, err := st.copyLayout(ctx)
 	if err != nil {
@@ -132,7 +134,8 @@ type layerTree struct{ layers []*layerCopy }
 // copiedObjects is how many objects are copied while entries wait: about a millisecond of work.
 const copiedObjects = 8192
 
-// copyLayout copies the store's layers with their bitmaps. It holds applying for one short step at a time.
+// copyLayout makes a private copy of the store's layers and of their bitmaps of blocks, without any data, for computing
+// the use of space. It holds core.applying only for one short step at a time, so that entries are applied meanwhile.
 func (st *Store) copyLayout(ctx context.Context) (*layoutCopy, error) {
 	c, err := st.copyStructure()
 	if err != nil {
@@ -154,8 +157,8 @@ func (st *Store) copyLayout(ctx context.Context) (*layoutCopy, error) {
 	return c, nil
 }
 
-// copyObjects copies one step of the layer's objects, from an index on. If more is true, the next step begins at next.
-// applying is held.
+// copyObjects copies the bitmaps of up to copiedObjects objects from the real layer, beginning at the index first. If
+// more is true, the next call must begin at next. The caller holds core.applying.
 func (l *layerCopy) copyObjects(first uint64) (next uint64, more bool) {
 	table := l.source.objects
 	seen := 0
@@ -171,7 +174,9 @@ func (l *layerCopy) copyObjects(first uint64) (next uint64, more bool) {
 	return next, more
 }
 
-// copyStructure copies everything but the objects.
+// copyStructure makes a private copy of the store's layers, with the links between them and the references to them, but
+// without their objects. The layers are listed with children before their parents. Those that have the same lowest
+// ancestor form one tree.
 func (st *Store) copyStructure() (*layoutCopy, error) {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
@@ -200,7 +205,9 @@ func (st *Store) copyStructure() (*layoutCopy, error) {
 	return c, nil
 }
 
-// addReferences counts the references to each layer, and plans the removals. applying is held.
+// addReferences counts for each copied layer how many images, snapshots, restore points and trash entries reference it.
+// It also lists in c.removals everything that a user could remove, with the references that this would drop. A removal
+// that clones prevent drops none. copies maps the real layers to their copies. The caller holds core.applying.
 func (c *layoutCopy) addReferences(cat *catalogue, copies map[*layer]*layerCopy) {
 	refer := func(l *layer, use Use) []*layerCopy {
 		copies[l].refs[use]++
@@ -255,7 +262,11 @@ func (c *layoutCopy) addReferences(cat *catalogue, copies map[*layer]*layerCopy)
 	}
 }
 
-// usage returns for each use the bytes that it shows, less those that the uses before it show.
+// usage returns for each layer how many of its bytes are retained for each [Use]: images, snapshots, named restore
+// points, other restore points, and the trash. A block that several uses can read counts only for the first of them.
+//
+// It makes one pass for each use, from the uppermost layers down. On the way it tracks the coverage: the blocks of the
+// next layer that the layers above have overwritten or hidden.
 func (c *layoutCopy) usage() []LayerUsage {
 	out := make([]LayerUsage, len(c.layers))
 	counted := make([]uint64, len(c.layers)) // the blocks of each layer that the earlier uses show
@@ -305,8 +316,10 @@ func (c *layoutCopy) freedBy(layers []*layerCopy) (bytes uint64) {
 	return bytes
 }
 
-// blocksAfterMerges returns the blocks in a tree's own files once some references are dropped and compaction has ended.
-// It follows [Compactor.mergeable]: a layer that nothing references is merged with its child, if that is the only one.
+// blocksAfterMerges predicts how many blocks a tree of layers will take once compaction has ended. dropped says how
+// many references to each layer are assumed to be removed first, and may be nil. Layers whose files another directory
+// shares are not counted. Like [Compactor.mergeable], it merges a layer into its child if nothing references the layer
+// and it has no other child.
 func (c *layoutCopy) blocksAfterMerges(tree *layerTree, dropped map[*layerCopy]int) (blocks uint64) {
 	referenced := func(l *layerCopy) bool {
 		n := 0
@@ -337,7 +350,8 @@ func (c *layoutCopy) blocksAfterMerges(tree *layerTree, dropped map[*layerCopy]i
 	return blocks
 }
 
-// prune counts for each layer the children that remain, because they or their descendants are referenced.
+// prune works out which layers of the tree would remain: those for which referenced is true, and their ancestors. It
+// sets each layer's field children to the number of its remaining children, and its field child to one of them.
 func (t *layerTree) prune(referenced func(*layerCopy) bool) {
 	for _, l := range t.layers {
 		l.children = 0
@@ -350,7 +364,8 @@ func (t *layerTree) prune(referenced func(*layerCopy) bool) {
 	}
 }
 
-// mergedBlocks returns the blocks of the layer that results from merging those from top down to bottom.
+// mergedBlocks returns how many blocks would remain if the layers from top down to bottom were merged into one. A block
+// that an upper layer overwrites or hides does not count. Results are cached.
 func (c *layoutCopy) mergedBlocks(top, bottom *layerCopy) uint64 {
 	if top == bottom {
 		return top.used
@@ -377,7 +392,8 @@ type coverage struct {
 
 func newCoverage() *coverage { return &coverage{objects: map[uint64]*bitmap{}, end: math.MaxUint64} }
 
-// of returns the covered blocks of an object, or nil. full has all its blocks.
+// of returns the blocks of an object that the upper layers have overwritten, hidden or cut off, or nil if there are
+// none. full is the bitmap of all blocks of an object.
 func (c *coverage) of(index uint64, full *bitmap) *bitmap {
 	blocks := uint64(full.count)
 	first := index * blocks
@@ -392,7 +408,8 @@ func (c *coverage) of(index uint64, full *bitmap) *bitmap {
 	return c.objects[index]
 }
 
-// shown counts the blocks of a layer that are not covered.
+// shown counts the blocks that the layer l stores and that still show through the layers above it. c holds the blocks
+// that those layers have overwritten, hidden or cut off.
 func (c *coverage) shown(l *layerCopy) (blocks uint64) {
 	if len(c.objects) == 0 && c.end == math.MaxUint64 {
 		return l.used
@@ -409,7 +426,8 @@ func (c *coverage) shown(l *layerCopy) (blocks uint64) {
 	return blocks
 }
 
-// add adds what a layer covers of its parent.
+// add adds to c the blocks of l's parent that cannot be read through l: those that l stores or hides, and all blocks
+// from l.overlap on.
 func (c *coverage) add(l *layerCopy) {
 	c.end = min(c.end, l.overlap)
 	for _, o := range l.objects {
@@ -424,7 +442,9 @@ func (c *coverage) add(l *layerCopy) {
 	}
 }
 
-// intersect returns the blocks that both c and other cover, or c if other is nil.
+// intersect combines the coverages of two children of one layer, which are the blocks of that layer that cannot be read
+// through each child. It returns the blocks that can be read through neither, or c if other is nil. full is the bitmap
+// of all blocks of an object.
 func (c *coverage) intersect(other *coverage, full *bitmap) *coverage {
 	if other == nil {
 		return c

@@ -105,8 +105,9 @@ func (st *Store) setVault(v *Vault) {
 // fillCheckpointBytes is how much [Store.FillFrom] copies between two checkpoints.
 const fillCheckpointBytes = 256 << 20
 
-// FillFrom is a whole first sync from another store of this process, which keeps running. The caller then applies the
-// journal from [Store.Applied] on. admit is called before bytes are written, and its error ends the sync.
+// FillFrom performs a whole first sync of this empty store from another store in the same process, which keeps applying
+// entries meanwhile. The caller then applies the journal from [Store.Applied] on. admit is called with the size of each
+// object before it is written, and an error from admit ends the sync.
 func (st *Store) FillFrom(ctx context.Context, source *Store, admit func(bytes uint64) error) error {
 	unpin := source.compactor.PinLayers()
 	defer unpin()
@@ -156,7 +157,8 @@ func (st *Store) FillFrom(ctx context.Context, source *Store, admit func(bytes u
 	return st.EndSync(reached, reached)
 }
 
-// BecomeVault durably turns a complete store into a vault. It retains the present state and the marks.
+// BecomeVault durably turns a complete store into a vault. The vault's first retained points are the present state, and
+// the restore points that users have named (marks). keep is how long a point is retained after it has been superseded.
 func (st *Store) BecomeVault(keep time.Duration, now events.Instant) error {
 	if !st.Complete() {
 		return fault.New(fault.NotReady, "%w", ErrSyncing)
@@ -176,8 +178,12 @@ func (st *Store) BecomeVault(keep time.Duration, now events.Instant) error {
 	})
 }
 
-// change calls f between two messages, and takes a checkpoint before any other is applied. Replay cannot repeat what f
-// does, and would otherwise find later writes in a layer that f has closed.
+// change calls f, which modifies the vault, between two messages. It takes a checkpoint before any further message is
+// applied.
+//
+// f may set a restore point, which closes the layers that the images write to. No entry causes that, so replay after a
+// crash would not repeat it. Without the checkpoint, the store could be reopened from before the point, and find later
+// writes in the layers that f has closed.
 func (v *Vault) change(f func()) error {
 	st := v.store
 	st.core.gate.Lock()
@@ -196,8 +202,8 @@ func (v *Vault) change(f func()) error {
 	return err
 }
 
-// Apply is [Store.ApplyRun] for messages that have arrived at this node between two times. The times in the messages
-// count only within those.
+// Apply applies messages to the vault, like [Store.ApplyRun]. By this node's clock they have arrived between the times
+// from and to. The vault dates its points by the times in the messages, but only within those bounds.
 func (v *Vault) Apply(ms []events.JournalMessage, seq uint64, from, to events.Instant) error {
 	v.from = from
 	v.to = to
@@ -223,8 +229,13 @@ type Tick struct {
 	Current bool
 }
 
-// Advance durably lets time pass: it sets a point if one is due, and drops those that have expired. It reports whether
-// the whole vault has expired. The newest point of a current vault never expires.
+// Advance tells the vault that the running time t.Elapsed has passed, and stores the result durably. If anything has
+// changed since the vault's last restore point, it sets a new one when t.Interval is over, or at once if the vault no
+// longer follows its replica (t.Current is false). Such a periodic point also earns credits, which pay for the extra
+// points that are set before removals.
+//
+// Advance drops the points that have expired, but never the newest one. expired is true if the whole vault has expired,
+// because it has not followed its replica for longer than points are kept.
 func (v *Vault) Advance(t Tick) (expired bool, err error) {
 	st := v.store
 	err = v.change(func() {
@@ -236,9 +247,9 @@ func (v *Vault) Advance(t Tick) (expired bool, err error) {
 		}
 		v.age(t.Elapsed)
 
-		due := v.Since+t.Elapsed > t.Interval // the next tick would be late
-		wantsPoint := (due || !t.Current) && v.Changed != 0
-		if wantsPoint && !st.Recovering() { // during a recovery the files may hold parts of later entries
+		due := v.Since+t.Elapsed > t.Interval               // the next tick would be late
+		wantsPoint := (due || !t.Current) && v.Changed != 0 // zero: nothing has changed since the last point
+		if wantsPoint && !st.Recovering() {                 // during a recovery the files may hold parts of later entries
 			if set := v.setPointAtEnd(); set && due {
 				v.Since = 0
 				v.Credits = min(v.Credits+creditsPerInterval, creditsMax)
@@ -249,7 +260,10 @@ func (v *Vault) Advance(t Tick) (expired bool, err error) {
 	return expired && err == nil, err
 }
 
-// age ages the points that have been superseded for a whole tick, and drops those that are old enough.
+// age adds elapsed to the age of the vault's points, and stops retaining those that have reached v.Keep. A point does
+// not age while it is the vault's newest, its newest that is not from the middle of a restore, or a named point that
+// the primary still has. Once none of these applies, it begins to age with the next call. An expired point stays in the
+// store if the primary has it too (Mirrored).
 func (v *Vault) age(elapsed time.Duration) {
 	var drop []events.Position
 	whole := v.newestWhole()
@@ -273,8 +287,9 @@ func (v *Vault) age(elapsed time.Duration) {
 	}
 }
 
-// newestWhole returns the last own point that is not from the middle of a restore. A later point from the middle of a
-// restore does not supersede it.
+// newestWhole returns the position of the newest point that the vault itself has set and that is not from the middle of
+// a restore, or zero. During a restore the directory is between two points in time. So a point from then must not cause
+// the last consistent point to expire.
 func (v *Vault) newestWhole() events.Position {
 	for _, point := range slices.Backward(v.store.restorePoints.points) {
 		if p := v.find(point.Position); p != nil && p.Own && !slices.ContainsFunc(point.Jobs, Job.Restores) {
@@ -304,8 +319,11 @@ func (v *Vault) setPointAtEnd() bool {
 	return v.setPoint(stamp{position: end.Position, time: end.Time, bytes: end.Bytes})
 }
 
-// setPoint retains the present state, which is that at a position. It reports false, and does nothing, while an image is
-// quarantined: such a point could not be cloned, and must not supersede one that can.
+// setPoint retains the present state as the vault's newest point, at the position in at, and resets the record of what
+// has changed since the last point. If the primary has set a restore point at the same position, that one is reused.
+//
+// It reports false, and does nothing, while an image is quarantined. Such a point could not be cloned, and must not
+// cause an older point that can be cloned to expire.
 func (v *Vault) setPoint(at stamp) bool {
 	st := v.store
 	if st.CheckIntact() != nil {
@@ -334,8 +352,12 @@ func (v *Vault) setPoint(at stamp) bool {
 	return true
 }
 
-// closeLayers sets a restore point that the primary does not have. It records the origins of all layers that a restore
-// may yet name.
+// closeLayers sets a restore point that the primary does not have. That gives every image a new layer, so from then on
+// the vault numbers its layers differently from the primary.
+//
+// A later restore in the journal names a layer by the primary's number. So closeLayers records in v.Origins the
+// primary's number of every layer that a restore may still name. It also raises v.Skew, the amount by which the numbers
+// of future layers exceed the primary's.
 func (v *Vault) closeLayers(at stamp) {
 	cat, points := v.store.catalogue, v.store.restorePoints
 	origins := map[LayerID]LayerID{}
@@ -368,7 +390,8 @@ func (v *Vault) origin(id LayerID) LayerID { return cmp.Or(v.Origins[id], id-v.S
 // never zero, which would mean no change.
 func (v *Vault) arrival(at stamp) events.Instant { return max(1, v.from, min(at.time, v.to)) }
 
-// beforeWrite is called for an entry that changes data.
+// beforeWrite notes that an entry is about to change the data of an image. The vault thereby knows that its newest
+// point lacks some of that image's content, and when the last change has arrived.
 func (v *Vault) beforeWrite(image events.ImageID, at stamp) {
 	if v.Written == nil {
 		v.Written = map[events.ImageID]bool{}
@@ -378,7 +401,12 @@ func (v *Vault) beforeWrite(image events.ImageID, at stamp) {
 	v.stale = true
 }
 
-// beforeEntry is called for any other entry, when all earlier ones are executed. It sets a point before a removal.
+// beforeEntry is called before the vault applies an entry that is not a change of data, when all earlier writes are in
+// the files. If the entry would destroy content that no retained point has, it first sets a point.
+//
+// Each such point costs one of the vault's credits, so that the primary cannot force it to keep any number of layers.
+// The removal of a scheduled snapshot is routine, and gets a point only while most credits are left. beforeEntry also
+// notes when the last change to an image has arrived.
 func (v *Vault) beforeEntry(e events.Event, at stamp) {
 	intent := v.store.operations.intentOf(e)
 	removes, loses := v.weigh(intent)
@@ -404,7 +432,9 @@ func (v *Vault) beforeEntry(e events.Event, at stamp) {
 	v.stale = true
 }
 
-// weigh reports whether an intent removes something that users can name, and whether it loses content that no point has.
+// weigh tells whether the vault should set a restore point before it applies an intent. removes is true if the intent
+// removes an image, a snapshot or a named restore point, or rolls an image back. loses is true if it destroys content
+// that came after the vault's newest point: writes, images and snapshots since then.
 func (v *Vault) weigh(intent events.Event) (removes, loses bool) {
 	isNew := func(s events.SnapshotID) bool { return s >= v.NextSnapshot }
 	switch e := intent.(type) {
@@ -428,7 +458,9 @@ func (v *Vault) weigh(intent events.Event) (removes, loses bool) {
 	return false, false
 }
 
-// intercept returns what an intent about restore points means for a vault.
+// intercept adapts an intent about restore points before a vault applies it, and returns the intent to apply. A point
+// that a user names is added to the retained points. The points that the vault retains are taken out of an intent that
+// drops points. In a restore, the primary's number of the layer is replaced by the vault's.
 func (v *Vault) intercept(intent events.Event, at stamp) events.Event {
 	switch e := intent.(type) {
 	case events.RestorePointSet:
@@ -450,13 +482,17 @@ func (v *Vault) intercept(intent events.Event, at stamp) events.Event {
 	return intent
 }
 
-// spare reports whether a point that the primary drops is to stay. Its name then becomes free.
+// spare is called when the primary drops the restore point at a position, and reports whether the vault keeps that
+// point anyway. A kept point loses its name in the store, so that the primary can use the name again.
+//
+// A named point that was set after the vault's newest own point costs one credit to keep, and is not kept if there are
+// none. Otherwise the primary could pile up layers here by setting and dropping such points.
 func (v *Vault) spare(position events.Position) bool {
 	i, found := v.index(position)
 	if !found {
 		return false
 	}
-	if p := v.Points[i]; p.Mirrored && position > v.Newest { // a mark that did not last for an interval
+	if p := v.Points[i]; p.Mirrored && position > v.Newest { // it was set and dropped since the vault's newest point
 		if v.Credits == 0 {
 			v.Points = slices.Delete(v.Points, i, i+1)
 			return false
@@ -513,7 +549,7 @@ func (v *Vault) Clone(ctx context.Context, position events.Position, dir string,
 	return errors.Join(err, f.Discard())
 }
 
-// gather adds the record to a checkpoint if it has changed. v may be nil. applying is held.
+// gather adds the record to a checkpoint if it has changed. v may be nil. The caller holds core.applying.
 func (v *Vault) gather(c *commit) {
 	if v == nil || !v.stale {
 		return

@@ -74,8 +74,9 @@ func (ws *Waiters) drop(w *Waiter) bool {
 	return true
 }
 
-// add arranges for act to be called when an object has a version, immediately if it has it now. It fails with
-// [ErrNotFound] for an unknown image.
+// add registers a waiter that calls act when an object of an image has exactly the given version. If the object has
+// that version now, act is called at once. act gets the layer that the image writes to, and runs while the object is
+// locked. add fails with [ErrNotFound] for an unknown image.
 func (ws *Waiters) add(image events.ImageID, index uint64, version events.Position, act func(l *layer) error) (*Waiter, error) {
 	ws.core.applying.Lock()
 	defer ws.core.applying.Unlock()
@@ -110,7 +111,9 @@ func (ws *Waiters) add(image events.ImageID, index uint64, version events.Positi
 // ErrChanged is returned by [Integrity.Overrule] if the object is past the offer's version.
 var ErrChanged = errors.New("the object has changed since it was compared")
 
-// runAt is add for a caller that waits until act has run, or ctx ends. act is not running when it returns.
+// runAt waits until an object has exactly the given version, calls act while the object is locked, and returns act's
+// error. It returns [ErrChanged] if the store is already at or past that version and the object has another one. It
+// returns ctx's error if ctx ends first. act is never still running when runAt returns.
 func (ws *Waiters) runAt(ctx context.Context, of objectRef, version events.Position, act func(l *layer) error) error {
 	w, err := ws.add(of.image, of.index, version, act)
 	if err != nil {
@@ -128,8 +131,8 @@ func (ws *Waiters) runAt(ctx context.Context, of objectRef, version events.Posit
 	return w.err
 }
 
-// awaitApplied waits until the store has applied a position, or ctx ends. Unlike a waiter, it does not make the applier
-// write entry by entry.
+// awaitApplied waits until the store has applied the position p, or until ctx ends. It does not register a [Waiter],
+// because while one exists, entries are written one at a time, which is slower.
 func (ws *Waiters) awaitApplied(ctx context.Context, p events.Position) {
 	for ctx.Err() == nil {
 		fresh := make(chan struct{})
@@ -145,13 +148,14 @@ func (ws *Waiters) awaitApplied(ctx context.Context, p events.Position) {
 	}
 }
 
-// fire runs the waiter's action. The stripe is held.
+// fire runs the waiter's action. The caller holds the object's lock.
 func (w *Waiter) fire(img *Image) {
 	w.err = w.act(img.active)
 	close(w.done)
 }
 
-// objectChanged fires the waiters for an object's new version. Its stripe is held for writing.
+// objectChanged runs and removes the waiters that wait for exactly the version that an object has now. The caller holds
+// the object's lock for writing.
 func (ws *Waiters) objectChanged(img *Image, index uint64) {
 	if ws.waiting.Load() == 0 {
 		return
@@ -170,7 +174,9 @@ func (ws *Waiters) objectChanged(img *Image, index uint64) {
 	}
 }
 
-// structureChanged rechecks all waiters after an entry other than a data change. applying is held, and no stripe.
+// structureChanged checks for every waiter whether its object now has the awaited version. It is called after an entry
+// that is not a change of data, because an operation such as a rollback can change the version of any object. The
+// caller holds core.applying, but no object's lock.
 func (ws *Waiters) structureChanged() {
 	if ws.waiting.Load() == 0 {
 		return
@@ -222,7 +228,9 @@ func (ws *Waiters) OutlineAt(at events.Position) (w *OutlineWaiter, passed bool)
 	return w, false
 }
 
-// messageApplied serves the waiters for positions after a message was applied. applying is held.
+// messageApplied is called after the message that ends at the position at was applied. It wakes the callers of
+// awaitApplied. A waiter for the outline (the directory's state other than data) at exactly this position gets it, and
+// those for earlier positions are dropped. The caller holds core.applying.
 func (ws *Waiters) messageApplied(at events.Position) {
 	if ws.advanced.Load() != nil {
 		close(*ws.advanced.Swap(nil))

@@ -32,8 +32,10 @@ func (in *Integrity) Next(after Cursor) (next Cursor, ok bool) {
 	}
 }
 
-// nextAtIndex is Next among the objects with the cursor's index. If there is none, it returns the cursor from which to
-// go on, unless more is false.
+// nextAtIndex looks for the next stored object that has the cursor's index, in a layer after the cursor's. If it finds
+// one, ok is true and next names it. Otherwise next is the cursor from which to search at a higher index, and more is
+// false if there is no such index. Layers that may be merged into one are treated as one, under the number of the
+// uppermost.
 func (in *Integrity) nextAtIndex(after Cursor) (next Cursor, ok, more bool) {
 	in.core.applying.Lock()
 	defer in.core.applying.Unlock()
@@ -64,7 +66,7 @@ func (in *Integrity) nextAtIndex(after Cursor) (next Cursor, ok, more bool) {
 	return Cursor{Index: index}, false, true
 }
 
-// groupsAfter returns the groups whose top has a number above id.
+// groupsAfter returns the groups of mergeable layers whose uppermost layer has a number above id.
 func (t *holderTree) groupsAfter(id LayerID) []mergeGroup {
 	i, found := slices.BinarySearchFunc(t.groups, id, func(g mergeGroup, id LayerID) int { return cmp.Compare(g[0].id, id) })
 	if found {
@@ -73,8 +75,12 @@ func (t *holderTree) groupsAfter(id LayerID) []mergeGroup {
 	return t.groups[i:]
 }
 
-// objectsAt returns the objects that a cursor names. If its layer has joined another group since, it returns those of
-// each group that this may be, because the walk may be past that group by now.
+// objectsAt returns the stored objects that a cursor names: the object with its index in each layer of its group, the
+// layers that may be merged into one. A cursor names a group by its uppermost layer.
+//
+// That layer may have become part of a group with a higher number since, for example because its snapshot was removed.
+// objectsAt then returns the objects of every group that it may have joined. The walk may already be past that group,
+// and would otherwise miss the object.
 func (t *holderTree) objectsAt(at Cursor) (objects []storedObject) {
 	for _, group := range t.groupsAfter(max(at.Layer, 1) - 1) { // those whose top is at.Layer or higher
 		below := group[len(group)-1].parent
@@ -91,8 +97,10 @@ func (t *holderTree) objectsAt(at Cursor) (objects []storedObject) {
 	return objects
 }
 
-// Names returns each block of a stored object that something shows, once, under its best name between copies: see
-// [Integrity.ShownBy]. It reads no file.
+// Names returns the names under which other copies can be asked for the blocks of the stored object at a cursor. A name
+// is a snapshot, an image, a restore point or a trash entry through which blocks can be read, and is preferred in this
+// order. Each block appears under one name only. Blocks that nothing shows, or only quarantined content, are omitted.
+// It reads no file.
 func (in *Integrity) Names(at Cursor) (names []Showing) {
 	in.core.applying.Lock()
 	defer in.core.applying.Unlock()
@@ -126,8 +134,8 @@ type ReferencedLayer struct {
 	ObjectSize uint64 // bytes
 }
 
-// Layers returns the referenced layers by number, so each follows those below it. It omits the trash, and quarantined
-// content.
+// Layers returns the layers that an image, a snapshot or a restore point references. They are sorted by number, so each
+// comes after the layers below it. It omits the trash, and quarantined content.
 func (in *Integrity) Layers() (all []ReferencedLayer) {
 	in.core.applying.Lock()
 	defer in.core.applying.Unlock()
@@ -152,9 +160,10 @@ func (in *Integrity) Layers() (all []ReferencedLayer) {
 	return all
 }
 
-// NextOwn returns the first object from index on in which a referenced layer has or hides blocks above its ancestor
-// below, with those blocks. If below is zero, the whole chain counts. ok is false if there is none. It fails with
-// [ErrNotFound] if one of the layers is gone.
+// NextOwn finds the next difference between the referenced layer id and its ancestor, the layer whose number is in the
+// parameter below. It returns the first object from index on in which blocks were written or discarded between the two,
+// together with those blocks. If below is zero, all ancestors count. ok is false if there is no such object. It fails
+// with [ErrNotFound] if one of the two layers is gone.
 func (in *Integrity) NextOwn(id, below LayerID, index uint64) (s Showing, ok bool, err error) {
 	in.core.applying.Lock()
 	defer in.core.applying.Unlock()
@@ -176,8 +185,9 @@ func (in *Integrity) NextOwn(id, below LayerID, index uint64) (s Showing, ok boo
 	return s, false, nil
 }
 
-// ownBlocks returns the blocks of an object that the layers from l down to end, exclusive, have or hide, as far as l
-// shows them. next is the next index at which there may be some.
+// ownBlocks returns the blocks of an object that were written or discarded in the layers from l down to end, exclusive.
+// It omits the blocks that a shrink in a higher layer has cut off. next is the next index at which those layers may
+// have such blocks.
 func (l *layer) ownBlocks(end *layer, index uint64) (own BlockSet, next uint64) {
 	next = l.objects.count
 	shown := l.objectSize / BlockSize // how many leading blocks of this layer show at the top
@@ -194,7 +204,9 @@ func (l *layer) ownBlocks(end *layer, index uint64) (own BlockSet, next uint64) 
 	return own, next
 }
 
-// holderOf returns what references a layer. It fails with [ErrNotFound] if nothing intact does. applying is held.
+// holderOf returns the image, snapshot, restore point or trash entry that references a layer. It fails with
+// [ErrNotFound] if there is none, or if its content is incomplete because of a quarantine. The caller holds
+// core.applying.
 func (in *Integrity) holderOf(id LayerID) (holder, error) {
 	h := in.tree().holders[in.layers.byID[id]]
 	if !h.intact {

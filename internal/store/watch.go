@@ -21,7 +21,8 @@ type Watch struct {
 	operated bool                       // an entry may have changed anything
 }
 
-// Watch begins to watch objects. The caller stops it.
+// Watch begins to record which blocks of the given objects entries change. Only objects in the layer that an image
+// writes to need recording, because entries change no other layer. The caller must call [Watch.Stop].
 func (st *Store) Watch(objects []Showing) *Watch {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
@@ -50,7 +51,8 @@ func (w *Watch) Operated() bool {
 	return w.operated
 }
 
-// record records an entry that is about to be applied. applying is held.
+// record notes which blocks of the watched objects an entry is about to change. Any entry other than a change of data
+// or a flush may change anything, and sets w.operated instead. The caller holds core.applying.
 func (w *Watch) record(e events.Event) {
 	c, ok := changeOf(e)
 	if !ok {
@@ -80,7 +82,9 @@ func (w *Watch) Changed(ours Offer) BlockSet {
 	return ours.Blocks.Except(w.unchanged(ours))
 }
 
-// unchanged returns the blocks of an offer that are certainly still the same. applying is held.
+// unchanged returns the blocks of ours, an earlier offer of this copy, that certainly still have the same content.
+// These are all of them if the object still has the offer's version. Otherwise they are the blocks that the watch has
+// seen no write to, provided that it watches the object and has seen no operation. The caller holds core.applying.
 func (w *Watch) unchanged(ours Offer) BlockSet {
 	l := w.store.layers.byID[ours.Layer]
 	if l == nil || ours.Index >= l.objects.count {
@@ -96,9 +100,12 @@ func (w *Watch) unchanged(ours Offer) BlockSet {
 	return nil
 }
 
-// Outvote gives a block of this copy's own offer the checksum that the other copies have. That makes it bad, and tells
-// the repair which bytes to take. done is false, and nothing changes, if the block may have changed since the offer. It
-// fails with [ErrNotFound] if nothing references the layer any more.
+// Outvote is for a block on which the other copies agree, and this copy differs. ours is this copy's offer with that
+// block, and sum is the checksum that the others have. Outvote stores that checksum, so that the block counts as bad
+// here, and a repair knows which bytes to take.
+//
+// done is false, and nothing changes, if the block may have changed since the offer. It fails with [ErrNotFound] if
+// nothing references the layer any more.
 func (w *Watch) Outvote(ours Offer, block uint64, sum Checksum) (done bool, err error) {
 	in := w.store.Integrity()
 	err = in.locked(func() error {
