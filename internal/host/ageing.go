@@ -8,8 +8,10 @@ import (
 	"tidemark/events"
 )
 
-// Ageing returns the feature that stores [Copy.Ages] while the directory keeps anything by age. Every role has it, so a
-// copy that takes over has a count of its own. site returns the schedules of the site that only back up the directory.
+// Ageing returns the feature that saves [Copy.Ages], the count of how long the copy has run with each position. The
+// count is saved only while something in the directory expires by age: the history, the trash or a continuous backup.
+// Every role has the feature, so a copy that takes over has a count of its own. The parameter site returns the
+// site-wide schedules that only back up the directory.
 func (c *Copy) Ageing(stage Stage, site func() map[string]events.TreeScheduleSet) Feature {
 	retentions := func() []time.Duration {
 		history, _, _ := c.Store.RestorePoints().Points()

@@ -99,7 +99,8 @@ func (c Catalog) Images() []api.Image {
 	return append(images, c.Conflicts.describe(c)...)
 }
 
-// Image describes one image under the requested name. It returns [fault.NotFound] if there is no such image.
+// Image describes the image or conflict image that has the given name. If the image has several names, the description
+// uses the requested name. It returns [fault.NotFound] if there is no such image.
 func (c Catalog) Image(name string) (api.Image, error) {
 	image, err := c.lookup(name)
 	if err != nil {
@@ -115,7 +116,8 @@ func (c Catalog) Image(name string) (api.Image, error) {
 	return c.describe(info), nil
 }
 
-// describe returns an image in the form of the API. A local image has the usage and quarantine of its local content.
+// describe converts the store's description of an image to the form of the API. The content of a local image is in a
+// second store, so its usage and quarantine are taken from there.
 func (c Catalog) describe(i store.ImageInfo) api.Image {
 	if i.Local() && c.Local != nil {
 		if content, ok := c.Local(i.ID); ok {
@@ -204,8 +206,9 @@ func NotPrimaryError(name events.DirectoryName) error {
 	return fault.New(fault.NotPrimary, "directory %s is not primary at this site; change it at its primary, or promote it first", name)
 }
 
-// Refusals returns handlers that reject the requests that only a primary can serve. Conflict images belong to this node
-// alone, so they can still be removed.
+// Refusals returns handlers that reject the requests that only a primary can serve. The exception is the removal of a
+// conflict image, an image that is kept from a copy that a resync has replaced. Such an image belongs to this node
+// alone, so it can be removed here.
 func (c Catalog) Refusals() []rpc.Handler {
 	refuse := func() error { return NotPrimaryError(c.Name) }
 	handlers := []rpc.Handler{

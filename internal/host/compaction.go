@@ -50,7 +50,9 @@ func NewCompaction(c Compactable, ready func() bool) *Compaction {
 	return &Compaction{copy: c, ready: ready, pins: map[uint64]time.Time{}}
 }
 
-// Run compacts until ctx ends or a step fails.
+// Run reclaims the copy's unused space in steps, until ctx ends or a step fails. It pauses after each step, so that
+// writers have priority on the disk. It also releases the expired pins, with which followers prevent merges while they
+// copy layers.
 func (c *Compaction) Run(ctx context.Context) error {
 	defer c.releasePins(func(uint64, time.Time) bool { return true })
 	idle := wait.Backoff{First: compactionDelayMin, Max: compactionDelayMax}
@@ -67,14 +69,15 @@ func (c *Compaction) Run(ctx context.Context) error {
 			c.wakeup.Notify() // the copy's size has changed
 			wait.Sleep(ctx, min(compactionPauseFactor*time.Since(started), compactionPauseMax))
 		default:
+			// If the copy is settled, this also waits for a wake-up, because only a change can bring new work.
 			poller.Next(ctx, idle.Next(), settled)
 		}
 	}
 	return nil
 }
 
-// step takes a step if the copy is ready. more means that work is left, and settled that there will be none until the
-// copy changes.
+// step does one step of compaction, unless the copy is not ready for that. more is true if work is left. settled is
+// true if there will be no further work until the copy changes.
 func (c *Compaction) step(ctx context.Context) (more, settled bool, err error) {
 	if !c.ready() {
 		return false, false, nil
@@ -114,7 +117,8 @@ func (c *Compaction) Unpin(pin uint64) {
 	c.releasePins(func(id uint64, _ time.Time) bool { return id == pin })
 }
 
-// releasePins releases the pins that match, and unpins the store's layers with the last one.
+// releasePins releases each pin (a follower's request that no layers be merged) for which the given function returns
+// true. When the last pin is released, the store may merge layers again.
 func (c *Compaction) releasePins(which func(id uint64, until time.Time) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

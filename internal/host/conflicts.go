@@ -51,8 +51,8 @@ func isConflictName(name string) bool {
 	return err == nil
 }
 
-// RefusedWrites returns the store's images with refused writes of clients, sorted by name. One that an operator has
-// renamed no longer counts.
+// RefusedWrites returns the store's conflict images that hold a client's refused writes, sorted by name. An image that
+// an operator has renamed no longer counts as a conflict image.
 func RefusedWrites(st *store.Store) (all []api.ConflictImage) {
 	for name, image := range st.Named(isConflictName) {
 		if m := image.Metadata(); m[ConflictOfKey] != "" {
@@ -123,8 +123,9 @@ type replacedCopy struct {
 	gone   map[events.ImageID]chan struct{} // each is closed when its image is no longer shown
 }
 
-// OpenConflicts opens the preserved copies next to the copy in dir, and finishes interrupted removals. A copy that
-// cannot be opened only causes a log line, because it must not prevent the directory from being served.
+// OpenConflicts opens the former copies that were replaced but preserved next to the copy in dir, so that their images
+// can be shown as read-only conflict images. It also finishes interrupted removals of such copies. A preserved copy
+// that cannot be opened only causes a log line, because it must not prevent the directory from being served.
 func OpenConflicts(fsys vfs.FS, dir string, log *slog.Logger) *Conflicts {
 	c := &Conflicts{fs: fsys}
 	folders, err := store.RefusedFolders(fsys, dir)
@@ -151,7 +152,8 @@ func OpenConflicts(fsys vfs.FS, dir string, log *slog.Logger) *Conflicts {
 	return c
 }
 
-// openReplaced opens one preserved copy with its marker.
+// openReplaced opens a former copy that was replaced but preserved in folder. It also reads the copy's marker, the file
+// that lists which of its images are shown as conflict images.
 func openReplaced(fsys vfs.FS, folder string) (*replacedCopy, error) {
 	st, err := store.Open(fsys, folder)
 	if err != nil {
@@ -234,7 +236,8 @@ func (c *Conflicts) Names() []string {
 	return names
 }
 
-// keptByResync returns the conflict images, except those that [Service.reportDiverged] reports.
+// keptByResync returns the conflict images of the copies that an operator's resync has replaced. It omits the images of
+// copies that an automatic repair has replaced, because [Service.reportDiverged] reports those images.
 func (c *Conflicts) keptByResync() (all []api.ConflictImage) {
 	if c == nil {
 		return nil
@@ -249,7 +252,8 @@ func (c *Conflicts) keptByResync() (all []api.ConflictImage) {
 	return all
 }
 
-// ReportAtStandby adds the images that resyncs have kept to a report, which has no status of a standby.
+// ReportAtStandby adds to a node's report the conflict images that resyncs have kept at the standby d. Other copies
+// list these images in their status, but a report contains no status for a standby.
 func (c *Conflicts) ReportAtStandby(d *Directory, to *api.Report) {
 	kept := api.DivergedCopy{Name: d.Name.String(), Node: d.Service.Node.Name, Resync: true}
 	for _, image := range c.keptByResync() {
@@ -296,7 +300,8 @@ func (c *Conflicts) Export(name events.ImageName) (nbd.Device, error) {
 	return e, nil
 }
 
-// Remove permanently removes a conflict image or an image in the trash. A replaced copy is deleted with its last image.
+// Remove permanently removes a conflict image or an image in the trash. Conflict images are stored in former copies of
+// the directory that were replaced. Such a copy is deleted when it has no image left.
 func (c *Conflicts) Remove(name string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -312,6 +317,7 @@ func (c *Conflicts) Remove(name string) error {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}
 	replaced.marker = left
+	// This ends the NBD sessions on the image.
 	close(replaced.gone[id])
 	if len(left.Images) > 0 {
 		return nil
@@ -324,7 +330,8 @@ func (c *Conflicts) Remove(name string) error {
 	return nil
 }
 
-// describe returns the conflict images of a directory, by name.
+// describe returns the conflict images in the form of the API, sorted by name. The given catalog supplies only the
+// directory's ID and name.
 func (c *Conflicts) describe(directory Catalog) []api.Image {
 	if c == nil {
 		return nil
@@ -354,9 +361,12 @@ type divergence struct {
 	Partial   bool                      `json:"partial,omitempty"`
 }
 
-// MarkDiverged marks the node's copy to be preserved, because it has writes after common that the directory's history
-// lacks. It returns the name under which to preserve the copy, or "" if no image has changed. applied is how far the
-// files may have been written; if that is after the store's applied position, all images count as changed.
+// MarkDiverged marks the node's copy to be preserved when it is replaced, because the copy has writes that the
+// directory's history lacks. common is the last position that the two share. The images that have changed after common
+// become conflict images. It returns the name under which to preserve the copy, or "" if no image has changed.
+//
+// applied is the position up to which the copy's files may have been written. If that is after the position that the
+// store has recorded as applied, all images count as changed.
 func (d *Directory) MarkDiverged(st *store.Store, common, applied events.Position) (name string, err error) {
 	ended := st.Applied().Position
 	marker := conflictMarker{Images: st.ImagesChangedSince(common), Diverged: &divergence{
@@ -393,8 +403,8 @@ func (d *Directory) MarkDiverged(st *store.Store, common, applied events.Positio
 	}
 }
 
-// divergedIn describes the preserved copy in a folder. ok is false unless a repair replaced the copy and it still has
-// conflict images.
+// divergedIn describes the preserved former copy in a folder. ok is true only if the copy was replaced automatically
+// because it had diverged (and not by an operator's decision), and if it still has conflict images.
 func divergedIn(fsys vfs.FS, folder string) (c api.DivergedCopy, ok bool, err error) {
 	marker, err := readMarker(fsys, folder)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -412,7 +422,9 @@ func divergedIn(fsys vfs.FS, folder string) (c api.DivergedCopy, ok bool, err er
 	return c, len(c.Images) > 0, nil
 }
 
-// reportDiverged adds the node's diverged copies to a report, including those of directories in which it has no seat.
+// reportDiverged adds to a report the copies at this node that were preserved because they had writes that their
+// directory has lost. It finds them on disk, so it includes the copies of directories in which the node no longer has a
+// seat.
 func (s Service) reportDiverged(to *api.Report) {
 	if s.Name != events.ServiceReplayer { // the node's services share the folder, so only one reports it
 		return
@@ -436,8 +448,9 @@ func (s Service) reportDiverged(to *api.Report) {
 	}
 }
 
-// RemoveSpare deletes this node's copy of a directory that still exists at other nodes. If keep is a name from
-// [Directory.MarkDiverged], the copy is preserved instead. Existing conflict images are always preserved.
+// RemoveSpare deletes this node's copy of a directory that still exists at other nodes. If keep is not empty, it is a
+// name from [Directory.MarkDiverged], and the copy is preserved under that name instead. Copies that were preserved
+// earlier stay if they have conflict images, and are deleted if they hold only trash.
 func (d *Directory) RemoveSpare(keep string) error {
 	if err := store.Retire(d.Service.FS, d.Folder(), keep); err != nil {
 		return fmt.Errorf("remove %s: %w", d.Name, err)

@@ -35,7 +35,8 @@ func (c Contents) Handlers() []rpc.Handler {
 	}
 }
 
-// open opens a session for one request.
+// open opens an image, a snapshot or a conflict image for reading, for the duration of one request. The caller closes
+// the device.
 func (c Contents) open(n api.ContentName) (nbd.Device, error) {
 	name := events.ImageName{DirectoryName: c.Catalog.Name, Image: n.Image, Snapshot: n.Snapshot}
 	if c.Consistent != nil && !c.Consistent() {
@@ -47,7 +48,8 @@ func (c Contents) open(n api.ContentName) (nbd.Device, error) {
 	return c.Copy.OpenReadOnly(name, func() {})
 }
 
-// describe answers [api.ContentInfo]. It names the image and snapshot by UUID, so that the names survive a rename.
+// describe answers [api.ContentInfo]: it describes an image or a snapshot that a client is about to read. The reply
+// names the image and snapshot by UUID, so that the client's further requests still work after a rename.
 func (c Contents) describe(n api.ContentName) (api.Content, error) {
 	device, err := c.open(n)
 	if err != nil {
@@ -58,7 +60,7 @@ func (c Contents) describe(n api.ContentName) (api.Content, error) {
 
 	st := c.Copy.Store
 	image, ok := st.Lookup(n.Image)
-	if !ok { // a conflict image or a removed one, which never changes
+	if !ok { // it is a conflict image or in the trash, so it never changes
 		return content, nil
 	}
 	content.Name.Image = st.Identity().ImageUUID(image.ID())
@@ -76,8 +78,9 @@ func (c Contents) describe(n api.ContentName) (api.Content, error) {
 		return content, fault.New(fault.Busy, "image %s is quarantined here, and lacks everything from %v on; what it has can be read over NBD",
 			c.Catalog.Name.Join(image.Name()), image.Quarantine().From)
 	case c.Catalog.ReadOnly:
+		// The text changes whenever the image does, so the client can tell whether it has changed during the reads.
 		content.Versions = st.ShownVersions(image)
-	default: // reads also see writes that are not applied, and so have no version yet
+	default: // versions prove nothing here, because reads also see writes that are not applied yet
 		content.Writable = true
 	}
 	return content, nil
@@ -104,6 +107,7 @@ func (c Contents) mapData(ctx context.Context, r api.ContentRequest) (api.DataMa
 	return m, err
 }
 
+// read answers [api.ContentRead]: it reads a range of an image or a snapshot, and passes the data to send.
 func (c Contents) read(ctx context.Context, r api.ContentRequest, send func([]byte) error) error {
 	if r.Length == 0 || r.Length > api.ContentReadMax {
 		return fault.New(fault.Usage, "a read takes 1 to %d bytes, not %d", api.ContentReadMax, r.Length)
@@ -118,14 +122,14 @@ func (c Contents) read(ctx context.Context, r api.ContentRequest, send func([]by
 	switch {
 	case err == nil:
 		return send(data)
-	case len(c.Copy.Store.Integrity().DamageOf(err)) > 0: // its repair has failed, so the caller need not ask again
+	case len(c.Copy.Store.Integrity().DamageOf(err)) > 0: // the read has failed to repair bad blocks, so a retry is futile
 		return fault.New(fault.Corrupt, "%w", err)
 	default:
 		return err
 	}
 }
 
-// readGuest answers [api.GuestRead].
+// readGuest answers [api.GuestRead] with a range of the image that holds the record of the directory's guest.
 func (c Contents) readGuest(ctx context.Context, r api.ByteRange) (api.GuestData, error) {
 	out := api.GuestData{Offset: r.Offset}
 	if r.Length > api.GuestBytesMax {

@@ -63,8 +63,8 @@ type OpenOptions struct {
 	Admit func() error
 }
 
-// Open opens the node's copy of a directory with this site's journal, which other copies may follow. If a resync has
-// committed to its staging copy, that first replaces the node's copy.
+// Open opens the node's copy of a directory together with this site's journal, which other copies may follow. If a
+// resync has filled a staging copy and has decided to switch to it, the staging copy first replaces the node's copy.
 func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 	s := d.Service
 	if err := s.Replace(d.ID, d.Name); err != nil {
@@ -85,7 +85,8 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 	primary, compactable := o.Primary, o.Compactable
 	holds := &JournalHolds{journal: journal}
 	o.Applier.TrimBelow = func() events.Position {
-		// The journal keeps what this node, a hold, or any follower but the primary's site still needs.
+		// The journal keeps the entries that this node, a feature's hold or a follower still needs. Followers at the
+		// primary's site do not count. Everything is the greatest position, and allows all entries to be trimmed.
 		needed, primarySite := applier.Everything, ""
 		if o.Needed != nil {
 			needed = o.Needed()
@@ -117,8 +118,10 @@ func NewCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config
 	return newListedCopy(d, st, journal, cfg, false)
 }
 
-// newListedCopy assembles a copy, and adds it to the service's open copies.
+// newListedCopy assembles a copy, and adds it to the service's list of open copies. mirrored is true if the store's
+// content also exists in other copies, from which bad blocks can be repaired.
 func newListedCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config, mirrored bool) *Copy {
+	// A relaxed journal may lose messages in a power cut, so the store must not record how far it was safe.
 	cfg.Lossy = d.Service.Durability == bus.Relaxed
 	cfg.RecordSafe = !cfg.Lossy
 	c := assemble(d, st, journal, cfg, mirrored)
@@ -126,9 +129,10 @@ func newListedCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.
 	return c
 }
 
-// Borrow returns a staging copy that has no journal of its own. It borrows another copy's, at any site: it reads that
-// journal, but never appends to it or trims it. It replays from there after a crash, so it must be a follower of the
-// journal. committed is called after each checkpoint, to report the commit position.
+// Borrow returns a staging copy that has no journal of its own. The staging copy borrows the journal of another copy,
+// at any site: it reads that journal, but never appends to it or trims it. After a crash, it replays from the borrowed
+// journal, so it must be registered as a follower of that journal. committed is called after each checkpoint, to report
+// the commit position.
 func Borrow(d *Directory, st *store.Store, journal *bus.Log, committed func(context.Context, events.Mark) error) *Copy {
 	c := assemble(d, st, journal, applier.Config{Account: d.Service.Space.Account(), OnCommit: committed}, false)
 	c.borrowed = true
@@ -136,9 +140,9 @@ func Borrow(d *Directory, st *store.Store, journal *bus.Log, committed func(cont
 	return c
 }
 
-// NewStandbyCopy returns a standby's permanent copy. It reads the owner's journal, as described at [Borrow]. It is
-// compacted, and records the safe mark as an owner does, because an owner may open its files next. cfg is completed as
-// described at [NewCopy].
+// NewStandbyCopy returns a standby's permanent copy. The copy has no journal of its own, but reads the owner's journal
+// (see [Borrow]). It is compacted and records how far the journal is safe, as an owner's copy does, because the standby
+// may take over with these files. cfg is completed as described at [NewCopy].
 func NewStandbyCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
 	cfg.Batched = true
 	c := newListedCopy(d, st, journal, cfg, true)
@@ -149,8 +153,9 @@ func NewStandbyCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier
 	return c
 }
 
-// assemble builds a copy around an open store and journal. It completes cfg, and makes every applied message count for
-// the node's load and the copy's ages.
+// assemble builds a copy around an open store and journal, and completes the applier's cfg. Each applied message is
+// then counted as load on the node, to which jobs yield, and is recorded in [Copy.Ages]. mirrored is true if the
+// store's content also exists in other copies, from which bad blocks can be repaired.
 func assemble(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config, mirrored bool) *Copy {
 	cfg.Store = st
 	cfg.Log = journal
@@ -216,12 +221,14 @@ func (c *Copy) Maintain(ctx context.Context, group *errgroup.Group, amend AmendH
 // SendHead publishes the head once, for a copy on which [Copy.Maintain] does not run.
 func (c *Copy) SendHead(amend AmendHead) { c.sendHead(c.Applier.Marks(), true, amend) }
 
-// sendHead publishes how far the journal is logged and safe. That includes entries that a delayed copy has not applied,
-// because the delay is local to this site.
+// sendHead publishes the head, which tells followers how far the journal is logged and safe. The head includes entries
+// that a delayed replica has not applied yet, because the delay is local to this site. moved is true if the journal has
+// advanced since the last call. It returns the delay before the next call, or zero if none is needed until a wake-up.
 func (c *Copy) sendHead(marks applier.Marks, moved bool, amend AmendHead) (again time.Duration) {
 	again, err := c.Heads.publish(c.Applier.LastSequence(), moved, func() *events.HeadAdvanced {
 		now := time.Now()
 		head := &events.HeadAdvanced{Directory: c.Dir.ID, Logged: marks.Logged, Safe: marks.Safe, At: events.InstantOf(now)}
+		// This is the newest revision of the entry format that this copy and all its followers can read.
 		head.Reads = c.Dir.Service.Followers.Oldest(c.Dir.ID, "").Reads
 		amend(head, now)
 		return head
@@ -237,7 +244,8 @@ func (c *Copy) Catalog() Catalog {
 	return Catalog{ID: c.Dir.ID, Name: c.Dir.Name, Store: c.Store, Repairs: c.Repairs, Conflicts: c.Conflicts}
 }
 
-// Reports returns the receiver of the followers' position reports. started becomes [followers.Reports.Started].
+// Reports returns the receiver of the position reports that followers at other sites send. started, which may be nil,
+// is called when a follower reports changed [events.HistoryStarts].
 func (c *Copy) Reports(started func()) followers.Reports {
 	s := c.Dir.Service
 	return followers.Reports{Bus: s.Bus, Site: s.Node.Site.UUID, Directory: c.Dir.ID, Followers: s.Followers, Started: started}
@@ -259,6 +267,7 @@ func (c *Copy) Describe(s *api.Status) {
 
 	s.Contents = &api.Contents{}
 	s.Contents.Images, s.Contents.Snapshots, s.Contents.Size = c.Store.Count()
+	// Of the images' newest snapshots, the status shows the oldest.
 	oldest, without := c.Store.LastSnapshots()
 	s.Contents.WithoutSnapshot = without
 	if made, known := c.Ages.Date(oldest.Position, oldest.Time); known {
@@ -283,7 +292,8 @@ func (c *Copy) Describe(s *api.Status) {
 	}
 }
 
-// DescribeSchedule describes a schedule of the copy as far as every copy knows it.
+// DescribeSchedule describes a snapshot schedule: its settings, the number of its snapshots and the age of the newest.
+// It fills in only the fields that every copy knows, whatever its role.
 func (c *Copy) DescribeSchedule(s store.Schedule) api.Schedule {
 	out := api.Schedule{Name: s.Name, Directory: c.Dir.Name.String(), Tree: s.Tree, ScheduleSettings: s.Settings}
 	var newest events.SnapshotID
@@ -297,6 +307,7 @@ func (c *Copy) DescribeSchedule(s store.Schedule) api.Schedule {
 	}
 	if out.Snapshots > 0 {
 		made, known := out.LastTaken, true
+		// The snapshot's timestamp may come from a wrong clock, so check it against the copy's own running time.
 		if at, exists := c.Store.SnapshotPosition(newest); exists {
 			made, known = c.Ages.Date(at, made)
 		}
@@ -335,9 +346,10 @@ type Message struct {
 // WhileFull retries store for as long as it returns [bus.ErrFull], or until ctx ends.
 type WhileFull func(ctx context.Context, store func() error) error
 
-// Accept appends the next message of the copy's history to its journal, and passes it to the applier. The message is
-// then logged, and survives a crash of this process. If the copy only reads another copy's journal ([Borrow]), that
-// already has the message, and nothing is appended. While the disk is full, whileFull retries.
+// Accept appends the next message of the copy's history to the copy's journal, and passes the message to the applier.
+// The message is then logged, and survives a crash of this process. A copy that borrows another copy's journal
+// ([Borrow]) appends nothing, because that journal already has the message. If the disk is full, Accept calls
+// whileFull, which repeats the attempt until there is space.
 func (c *Copy) Accept(ctx context.Context, m Message, whileFull WhileFull) error {
 	if err := c.Applier.Reserve(ctx, len(m.Data)); err != nil {
 		return err
@@ -354,8 +366,9 @@ func (c *Copy) Accept(ctx context.Context, m Message, whileFull WhileFull) error
 	return whileFull(ctx, func() error { return c.tryAccept(ctx, m) })
 }
 
-// CheckStagingSpace returns [bus.ErrFull] while a staging copy must wait for space. The applier's account already
-// includes the messages passed to it.
+// CheckStagingSpace returns [bus.ErrFull] if this is a staging copy and the disk has too little space for background
+// work. It asks for no further bytes, because the applier has already accounted for the messages that were passed to
+// it.
 func (c *Copy) CheckStagingSpace() error {
 	if !c.staging {
 		return nil
@@ -363,11 +376,12 @@ func (c *Copy) CheckStagingSpace() error {
 	return c.Dir.Service.Space.FitsBackground(0)
 }
 
-// tryAccept is one attempt of Accept.
+// tryAccept makes one attempt to append a message to the copy's journal and to pass it to the applier. It returns
+// [bus.ErrFull] if the message must wait for space. If the copy borrows another copy's journal, nothing is appended.
 func (c *Copy) tryAccept(ctx context.Context, m Message) (err error) {
 	sequence := m.Sequence
 	switch {
-	case c.staging && spaceClassOf(m.Decoded) == diskspace.Release:
+	case c.staging && spaceClassOf(m.Decoded) == diskspace.Release: // the message carries data
 		err = c.CheckStagingSpace()
 	case c.borrowed: // the images need space even without an append
 		err = c.Dir.Service.Space.Check(spaceClassOf(m.Decoded))
@@ -380,6 +394,8 @@ func (c *Copy) tryAccept(ctx context.Context, m Message) (err error) {
 	return err
 }
 
+// append appends a message to the copy's own journal, and returns its sequence there. It returns [bus.ErrFull] if space
+// is short, or if [OpenOptions].Admit wants entries to wait. A claim never waits for Admit.
 func (c *Copy) append(ctx context.Context, m Message) (sequence uint64, err error) {
 	if err := c.Journal.CheckSpace(spaceClassOf(m.Decoded), c.Applier.Reserved()); err != nil {
 		return 0, err
@@ -395,8 +411,11 @@ func (c *Copy) append(ctx context.Context, m Message) (sequence uint64, err erro
 	return c.Journal.Append(ctx, subject(c.Dir.Service.Node.Site.Name, c.Dir.ID), m.Data, c.Applier.LastSequence())
 }
 
-// spaceClassOf returns the space class of a replicated message. A replica may use more of the disk's reserve than the
-// owner could: of two equal disks the replica's may be fuller, and the entries that free space come after this message.
+// spaceClassOf returns the space class of a replicated message, which decides how much of the disk's reserve the
+// message may use. A message with data gets Release, and any other message gets Admitted, which is refused even later.
+//
+// Both classes may use more of the reserve than the owner's write could. Of two equal disks, the replica's may be the
+// fuller. If the replica stopped at this message, it would never reach the later entries that free space.
 func spaceClassOf(m events.JournalMessage) diskspace.Use {
 	batch, ok := m.(*events.Batch)
 	if ok && slices.ContainsFunc(batch.Entries, carriesData) {
@@ -440,12 +459,17 @@ const (
 	headIdleInterval = 2 * time.Second
 )
 
-// publish sends the head if it is due. last is the sequence of the journal's last message, and moved is whether the
-// journal has advanced since the previous call. build builds the head; it is skipped for an idle journal without
-// followers. publish returns the delay before the next call, or zero to wait for [Directory.Wakeup].
+// publish sends a head, which tells followers how far the journal reaches, if one is due. A changed head goes to the
+// feeds and to the directory's head subject. While a follower of release 0.1.0 exists, an unchanged head is repeated on
+// the subject, because such a follower has no feed.
+//
+// last is the sequence of the journal's last message, and moved is true if the journal has advanced since the previous
+// call. build builds the head, and is not called for an idle journal without followers. publish returns the delay
+// before the next call, or zero to wait for [Directory.Wakeup].
 func (h *Heads) publish(last uint64, moved bool, build func() *events.HeadAdvanced) (again time.Duration, err error) {
 	legacy := h.hasLegacyFollower()
-	// With any follower the head is kept current, or else its feed could start with a stale one.
+	// The head is kept current even for a follower without an open feed. Otherwise, its next feed could start with a
+	// stale head.
 	if !moved && !h.journal.Followed() && len(h.service.Followers.Others(h.id)) == 0 {
 		h.withdrawRelayed()
 		return 0, nil
@@ -462,6 +486,7 @@ func (h *Heads) publish(last uint64, moved bool, build func() *events.HeadAdvanc
 	switch {
 	case changed:
 		h.journal.Head(head, last)
+	// Origin is the primary's head, which a replica relays. Pressed means that the journal is short of space.
 	case !legacy && head.Origin == nil && !head.Pressed: // only Origin and Pressed can change with time alone
 		return 0, nil
 	case !legacy:
@@ -475,8 +500,9 @@ func (h *Heads) publish(last uint64, moved bool, build func() *events.HeadAdvanc
 	return again, h.service.Bus.Send(head)
 }
 
-// withdrawRelayed withdraws a replica's head that is no longer kept current. It would tell the next follower that the
-// primary was heard a moment ago.
+// withdrawRelayed withdraws the last head from the feeds if it relays the primary's head (its Origin). It is called
+// when a replica stops keeping its head current. The stale head would tell the next follower that the primary was heard
+// a moment ago.
 func (h *Heads) withdrawRelayed() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -493,8 +519,12 @@ const originTimeout = 2500 * time.Millisecond
 // the first check after originTimeout, whose timer is rounded.
 const RelayDelayMax = originTimeout + headIdleInterval + time.Second
 
-// headChanged reports whether a head differs from the last one in more than its marks. A head with a silent origin
-// always counts as changed, because followers assume that nothing has changed unless they receive a head.
+// headChanged reports whether a head differs from the last head in more than its marks, so that followers must be sent
+// the new head.
+//
+// A replica's head relays the primary's head as Origin. If the primary has been silent for longer than originTimeout,
+// the head always counts as changed. Followers assume that nothing has changed unless they receive a head, so they
+// would not otherwise learn how long the silence has lasted.
 func headChanged(last, head *events.HeadAdvanced) bool {
 	if last == nil {
 		return true

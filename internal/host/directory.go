@@ -74,7 +74,8 @@ func (d *Directory) Ended() <-chan struct{} { return d.ended }
 // Abandoned reports whether the [Runner] was abandoned. The node's next seat is then responsible for its files.
 func (d *Directory) Abandoned() bool { return d.abandoned.Err() != nil }
 
-// AlsoWhenAbandoned wraps stop so that it runs once: when it is called, or when the [Runner] is abandoned.
+// AlsoWhenAbandoned returns a function that calls stop. It also arranges for stop to be called if the service abandons
+// the directory's [Runner] because it does not end in time. In all, stop runs at most once.
 func (d *Directory) AlsoWhenAbandoned(stop func()) func() {
 	stop = sync.OnceFunc(stop)
 	forget := context.AfterFunc(d.abandoned, stop)
@@ -113,8 +114,9 @@ func (d *Directory) Status(role events.Role) api.Status {
 	}
 }
 
-// Serve serves requests about the directory, at the subjects of its seat, until stop is called. All handlers must be
-// served through it, so that an abandoned [Runner] does not reply in place of its successor.
+// Serve serves requests about the directory, at the subjects of its seat, until stop is called. The handlers also stop
+// if the service abandons the directory's [Runner] because it hangs. All handlers must therefore be served through this
+// method, or else an abandoned runner could reply in place of the next host.
 func (d *Directory) Serve(ctx context.Context, handlers ...rpc.Handler) (stop func(), err error) {
 	stop, err = d.Service.Requests.Serve(ctx, d.Log, d.Wakeup.Notify, api.AtSeat(d.seat, handlers)...)
 	if err != nil {
@@ -176,8 +178,9 @@ func (d *Directory) EmitFailed(err error) {
 	}
 }
 
-// Ongoing reports whether an event was emitted at this site, perhaps by an earlier host, and has not been ended. It
-// reports false if LIFECYCLE cannot be read.
+// Ongoing reports whether a lifecycle event was emitted at this site, perhaps by an earlier host, and no later event
+// has ended it. The parameter with names the image, follower or site that the event is about. It reports false if the
+// LIFECYCLE stream cannot be read.
 func (d *Directory) Ongoing(ctx context.Context, with string, what events.Lifecycle) bool {
 	ongoing, err := eventlog.Ongoing(ctx, d.Service.Bus, events.LifecycleNoted{Directory: d.ID, What: what, With: with})
 	if err != nil && ctx.Err() == nil {
@@ -209,8 +212,8 @@ type ReopenLoop struct {
 	Failures int
 }
 
-// Run calls attempt, and then classify with its result, until classify stops the loop or ctx ends. An attempt that ctx
-// interrupts is classified too.
+// Run calls attempt repeatedly, and passes each result to classify, which decides whether and when the next attempt
+// starts. It returns when classify stops the loop or ctx ends. An attempt that ctx interrupts is classified too.
 func (l *ReopenLoop) Run(ctx context.Context, attempt func(context.Context) error, classify func(context.Context, error) Decision) {
 	for again := true; again && ctx.Err() == nil; {
 		began := time.Now()
@@ -307,9 +310,9 @@ func (s *Directories[R]) Stop(r R) {
 	s.remove(r)
 }
 
-// StopWithin is Stop for a runner that may hang on disk I/O. A runner that does not end in time is abandoned: it serves
-// no more requests, its fencing token is revoked, and its files stay locked until it ends. The caller must ensure that
-// it receives no more input.
+// StopWithin cancels and removes a runner that may hang on disk I/O, and reports whether the runner has ended within
+// timeout. A runner that has not ended is abandoned: it serves no more requests, its fencing token is revoked, and its
+// files stay locked until it ends. The caller must ensure that the runner receives no more input.
 func (s *Directories[R]) StopWithin(r R, timeout time.Duration) (ended bool) {
 	d := r.Directory()
 	d.Cancel()
@@ -364,8 +367,8 @@ func (d *Directory) Local() Local {
 // Exists reports whether this node has the folder.
 func (l Local) Exists() (bool, error) { return l.dir.Service.FS.Exists(l.Folder) }
 
-// Drop deletes the journal and the store, if they exist. The folder is deleted last, so that after a crash it shows
-// that something is left.
+// Drop deletes the journal and the store of the directory's local images, if they exist. The store's folder is deleted
+// last, so that after a crash the folder shows that something is left to delete.
 func (l Local) Drop(ctx context.Context) error {
 	if err := l.dir.Token.Check(ctx); err != nil {
 		return err
@@ -379,7 +382,8 @@ func (l Local) Drop(ctx context.Context) error {
 // AnotherPrimary is why local images are emptied at a fail-over.
 const AnotherPrimary = "another site has become primary"
 
-// Discard is Drop for content that users may miss. It logs and emits an event if there was any.
+// Discard deletes the content of the directory's local images, as [Local.Drop] does. Users may miss that content, so if
+// there was any, Discard logs it and emits an event with the reason why.
 func (l Local) Discard(ctx context.Context, why string) error {
 	exists, err := l.Exists()
 	if err != nil {
@@ -416,8 +420,9 @@ type reportedCondition struct {
 	damaged, failing bool
 }
 
-// Report publishes the health of this node's copy under the fencing token, unless the condition is unknown or
-// unchanged. After an error the next call always publishes, because POSITIONS may have either condition.
+// Report publishes the health of this node's copy to the POSITIONS stream, under the fencing token. It does nothing if
+// the condition is unknown (empty) or unchanged. After an error, the next call always publishes, because the stream may
+// hold either the old or the new condition.
 func (d *Directory) Report(ctx context.Context, h Health) error {
 	if h.Condition == "" {
 		return nil

@@ -67,7 +67,8 @@ func exportNames(directory events.DirectoryName, st *store.Store) []string {
 	return names
 }
 
-// Open implements [nbd.Exports].
+// Open implements [nbd.Exports]. It opens an image or a snapshot of a hosted directory. The name may also be that of a
+// kept image: a conflict image, or an image in the trash.
 func (e Exports[D]) Open(ctx context.Context, name string) (nbd.Device, error) {
 	image, err := events.ParseImage(name)
 	if err != nil {
@@ -78,7 +79,7 @@ func (e Exports[D]) Open(ctx context.Context, name string) (nbd.Device, error) {
 			continue
 		}
 		kept := d.Kept()
-		if kept.Has(image.Image) && !serves(d, image.Image) { // an image of the copy wins over a kept one of its name
+		if kept.Has(image.Image) && !serves(d, image.Image) { // if both have the name, the copy's image wins
 			return kept.Export(image)
 		}
 		return d.Export(ctx, image)
@@ -211,9 +212,11 @@ func (v View) Export(closed func()) ReadOnlyExport {
 	return ReadOnlyExport{View: v, close: closed}
 }
 
-// OpenReadOnly is [OpenReadOnly] for the node's copy, whose damage is repaired. The export ends with the copy.
-// During a restore it opens only snapshots, because the images are in a state that no guest has had. The guest
-// record stays readable, because a recovery plan needs it to fail over.
+// OpenReadOnly opens an image or a snapshot of the node's copy for reading. Reads repair the bad blocks that they meet.
+// The export ends when the copy does, and closed is called when the session ends.
+//
+// During a restore, only snapshots can be opened, because the images are in a state that no guest has had. The image
+// with the guest's record stays readable, because a recovery plan needs the record to fail over.
 func (c *Copy) OpenReadOnly(name events.ImageName, closed func()) (ReadOnlyExport, error) {
 	_, restoring := c.Store.Jobs().Find(store.Job.Restores)
 	if restoring && name.Snapshot == "" && name.Image != api.GuestImage {

@@ -42,8 +42,9 @@ const (
 // Features are those of a role, which lists them in its features.go.
 type Features []Feature
 
-// Start starts the features of a stage in order, with each Run in group, whose context is ctx. stop undoes each Start,
-// in reverse order. It neither ends a Run nor waits for it.
+// Start starts the features that belong to a stage, in order. It calls each feature's Start function, and runs each
+// feature's Run function in group. ctx must be the group's context. stop undoes the Start functions in reverse order,
+// but it neither ends the Run functions nor waits for them.
 func (fs Features) Start(ctx context.Context, group *errgroup.Group, stage Stage) (stop func()) {
 	var stops []func()
 	for _, f := range fs {

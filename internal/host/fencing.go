@@ -50,7 +50,8 @@ func (t *FencingToken) Revoked() bool {
 	return t.revoked != nil
 }
 
-// revoke revokes the token in this process only. POSITIONS would still accept it: policy does not fence a live node.
+// revoke revokes the token in this process only. The POSITIONS stream would still accept a publish under the token,
+// because policy does not fence a node that is alive.
 func (t *FencingToken) revoke() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -84,7 +85,8 @@ func (t *FencingToken) Check(ctx context.Context) error {
 	return t.recordFence(fence.Epoch, newest.Sequence)
 }
 
-// recordFence records the newest fence. If the fence covers the token's epoch, it revokes the token and notifies
+// recordFence records the epoch and the stream sequence of the seat's newest fence. A sequence of zero means that there
+// is no fence. If the fenced epoch is the token's epoch or a later one, recordFence revokes the token and notifies
 // [Service.Ended]. It returns an error if the token is revoked.
 func (t *FencingToken) recordFence(epoch, sequence uint64) error {
 	t.mu.Lock()
@@ -141,7 +143,8 @@ func (t *FencingToken) Publish(ctx context.Context, f events.Fact) error {
 	}
 }
 
-// stamped returns the fact with the details of the assignment that policy needs.
+// stamped returns the fact with the details of this node's assignment that policy needs: the epoch in a health report,
+// and the copy in a measurement. Other facts are returned unchanged.
 func (t *FencingToken) stamped(fact events.Fact) events.Fact {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -159,7 +162,8 @@ func (t *FencingToken) stamped(fact events.Fact) events.Fact {
 }
 
 // OpenJournal opens the journal of the copy that is hosted under the token. If the copy was rewound or has replaced
-// another, it first replaces the journal with an empty one, once. It is safe to repeat after a crash.
+// another copy, its store asks for a new journal. OpenJournal then first replaces the journal with an empty one, and
+// records in the store that this is done. It is safe to repeat after a crash.
 func (t *FencingToken) OpenJournal(ctx context.Context, st *store.Store, s events.Stream) (*bus.Log, error) {
 	if !st.NewJournal() {
 		return t.bus.OpenLog(ctx, s)

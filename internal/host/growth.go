@@ -16,7 +16,9 @@ type journalGrowth struct {
 	total uint64
 }
 
-// observe returns the count so far. The history with which a directory arrives, or that a sync skips, is not counted.
+// observe takes the current statuses of the service's directories, and returns the total number of bytes by which their
+// journals have grown since the first call. It does not count the history that a directory already has when it arrives
+// at this node, or the history that a sync skips by copying objects.
 func (g *journalGrowth) observe(all []api.ReportedStatus) uint64 {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -33,7 +35,7 @@ func (g *journalGrowth) observe(all []api.ReportedStatus) uint64 {
 		case !known: // counting begins at this mark
 		case mark.Bytes >= last.Bytes:
 			g.total += mark.Bytes - last.Bytes
-		case mark.Position.Tag() == last.Position.Tag(): // a later report has overtaken this one
+		case mark.Position.Tag() == last.Position.Tag(): // the statuses are older than those of an earlier call
 			mark = last
 		}
 		marks[s.ID] = mark

@@ -41,8 +41,9 @@ func (h *JournalHolds) Release(name string) {
 	delete(h.after, name)
 }
 
-// ReadAfter calls each with the messages from a mark to the journal's present end, which must not be before the
-// position applied. Errors are those of [applier.Find].
+// ReadAfter calls each with every message from a mark to the journal's present end. It returns [applier.ErrTrimmed] if
+// the journal ends before the position applied, and [applier.ErrDiverged] if a message does not continue the history.
+// Other errors are those of [applier.Find].
 func (h *JournalHolds) ReadAfter(ctx context.Context, mark events.Mark, applied events.Position,
 	each func(events.JournalMessage) error,
 ) error {
@@ -72,8 +73,9 @@ func (h *JournalHolds) ReadAfter(ctx context.Context, mark events.Mark, applied 
 	return err
 }
 
-// needed returns the position after which the holds keep a journal. bytes and limit are the journal's size and its limit,
-// or zero for none. If the journal has grown too large or the disk is full, needed ends all holds.
+// needed returns the position after which features want the journal's entries kept, or [applier.Everything] if no
+// feature has such a hold. bytes is the journal's size, and limit is its size limit, or zero if it has none. A hold
+// must never make writers wait, so needed ends all holds if the journal has grown too large or the disk is full.
 func (h *JournalHolds) needed(bytes, limit uint64, diskIsFull func() bool) events.Position {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -31,7 +31,8 @@ type Jobs struct {
 // Open describes the jobs of the journal that are not concluded.
 func (j Jobs) Open() []api.Job { return j.journalJobs(store.Job.Open) }
 
-// journalJobs describes the journal's jobs that match, and are open or concluded within [events.JobsKept].
+// journalJobs describes the jobs that are recorded in the journal and that satisfy match. It omits jobs that were
+// concluded more than [events.JobsKept] ago.
 func (j Jobs) journalJobs(match func(store.Job) bool) (described []api.Job) {
 	if j.Catalog.Store == nil {
 		return nil
@@ -46,7 +47,9 @@ func (j Jobs) journalJobs(match func(store.Job) bool) (described []api.Job) {
 	return described
 }
 
-// List returns the jobs of an image, given by a current or former name, or all jobs.
+// List returns the jobs of the image that has or had the given name. If name is empty, it returns all jobs, including
+// the syncs and verifications of this site's copy. changed is closed when the journal's jobs change, and is nil while
+// no copy is open.
 func (j Jobs) List(ctx context.Context, name string) (_ []api.Job, changed <-chan struct{}, _ error) {
 	if j.Current != nil {
 		j.Catalog = j.Current()
@@ -75,7 +78,8 @@ func (j Jobs) Control(ctx context.Context, job api.Job, r api.JobVerbRequest) (a
 	return j.Execute(ctx, job, r)
 }
 
-// Describe describes a job of the journal.
+// Describe converts a job that is recorded in the journal to the form of the API. The result shows the job's progress
+// as Cur of End bytes.
 func (j Jobs) Describe(job store.Job) api.Job {
 	out := api.Job{
 		ID: job.ID().String(), Name: j.Catalog.Name.String(), Image: job.Name, Type: job.Intent.Type, State: job.State(),
@@ -99,6 +103,7 @@ func (j Jobs) Describe(job store.Job) api.Job {
 			done = workDone
 			left = workLeft
 		} else if out.State == events.JobIsRunning {
+			// The journal says that the job runs, but its work has not begun here.
 			out.State = events.JobIsCreated
 		}
 	}
@@ -112,8 +117,9 @@ func (j Jobs) Describe(job store.Job) api.Job {
 	return out
 }
 
-// CopyJobs lists this site's first syncs, resyncs and verifications, oldest first, for the directory's primary. None
-// runs at a primary, so it first ends a job that the promotion interrupted.
+// CopyJobs lists this site's first syncs, resyncs and verifications, oldest first. It is called where the directory is
+// primary. No such job runs at a primary, so a job that is still recorded as running was interrupted by the promotion.
+// CopyJobs first records the end of that job.
 func (d *Directory) CopyJobs(ctx context.Context) ([]api.Job, error) {
 	d.copyJobs.Lock()
 	defer d.copyJobs.Unlock()
@@ -123,6 +129,7 @@ func (d *Directory) CopyJobs(ctx context.Context) ([]api.Job, error) {
 	}
 	if job := record.Running(); job != nil {
 		ending, why := events.JobCancelled, "the copy was promoted"
+		// Decided means that a resync's new copy was about to replace the old copy.
 		if job.Decided || job.Type == events.JobFirstSync { // only a complete copy is promoted
 			ending = events.JobCompleted
 			why = ""
@@ -162,8 +169,9 @@ func (d *Directory) RecordCopyJobs(ctx context.Context, record *events.CopyJobsR
 	return nil
 }
 
-// EmitCopyJobEvents emits the missing lifecycle events of the newest jobs: the process that stored the record may have
-// died before emitting them. One record ends at most one job and begins another.
+// EmitCopyJobEvents emits the missing lifecycle events for the beginning and end of the copy's syncs and verifications.
+// Events may be missing because the process that stored the record died before emitting them. Only the last two jobs
+// are checked, because one update of the record ends at most one job and begins another.
 func (d *Directory) EmitCopyJobEvents(record *events.CopyJobsRecorded) {
 	jobs := record.Listed(events.InstantOf(time.Now()))
 	for _, job := range jobs[max(0, len(jobs)-2):] {
@@ -179,7 +187,8 @@ func (d *Directory) EmitCopyJobEvents(record *events.CopyJobsRecorded) {
 	}
 }
 
-// DescribeCopyJobs describes the listed jobs. Only the worker of a running job has its progress.
+// DescribeCopyJobs converts the recorded syncs and verifications of this site's copy to the form of the API. A running
+// job is shown without progress, because only its worker knows the progress.
 func (d *Directory) DescribeCopyJobs(record *events.CopyJobsRecorded) []api.Job {
 	var all []api.Job
 	for _, job := range record.Listed(events.InstantOf(time.Now())) {

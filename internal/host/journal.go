@@ -55,6 +55,7 @@ func (j *Journal) handlers(c Catalog) []rpc.Handler {
 	}
 }
 
+// status answers [api.JournalStatus] with the journal's head, its size, its oldest position and its followers.
 func (j *Journal) status(ctx context.Context) (api.JournalState, error) {
 	log, err := j.Log.State(ctx)
 	if err != nil {
@@ -125,9 +126,12 @@ type JournalArchiver struct {
 	err    error // why the journal is not archived
 }
 
-// ArchiveJournal copies a journal's current messages; [JournalArchiver.CatchUp] adds later ones. With discard it
-// archives nothing. Lack of space is no error here; see [JournalArchiver.Refused]. It skips the part that is retained
-// only as history, if its extent is known: the images contain all of it, and it may take most of the disk.
+// ArchiveJournal copies the current messages of a journal that is about to be reset to the directory's stream of kept
+// journals. [JournalArchiver.CatchUp] adds later messages. If discard is set, nothing is archived. Lack of space is not
+// returned as an error, but by [JournalArchiver.Refused].
+//
+// The oldest messages may be retained only as history, for restores. If it is known where they end, they are skipped,
+// because the images already contain their writes and they may take most of the disk.
 func (s Service) ArchiveJournal(ctx context.Context, name events.DirectoryName, id events.DirectoryID,
 	log *bus.Log, discard bool,
 ) (*JournalArchiver, error) {
@@ -165,10 +169,11 @@ func (a *JournalArchiver) Reply() api.JournalResetReply {
 	return a.reply
 }
 
-// CatchUp copies the remaining messages of the journal, as far as they can be read. Lack of space ends the archiving
-// without an error. After any other error the journal must not be dropped.
+// CatchUp copies to the archive the journal's messages that are not archived yet, as far as they can be read. If space
+// runs out, it drops the partial archive and returns no error; [JournalArchiver.Refused] then has the reason. After any
+// error from CatchUp, the journal must not be dropped.
 func (a *JournalArchiver) CatchUp(ctx context.Context) error {
-	if a.reply.Kept == "" {
+	if a.reply.Kept == "" { // the archive has no name, so nothing is being archived
 		return nil
 	}
 	subject := events.KeptSubject(a.site, a.id, a.reply.Kept)
@@ -184,7 +189,8 @@ func (a *JournalArchiver) CatchUp(ctx context.Context) error {
 	return a.drop(ctx)
 }
 
-// Abandon is called after a failed reset. It drops the archive if the journal still has the messages.
+// Abandon cleans up after a failed reset of the journal. It drops the archive, unless the reset has already removed the
+// archived messages from the journal.
 func (a *JournalArchiver) Abandon(ctx context.Context) error {
 	state, err := a.log.State(context.WithoutCancel(ctx))
 	if err != nil {
@@ -206,7 +212,7 @@ func (a *JournalArchiver) drop(ctx context.Context) error {
 	return nil
 }
 
-// discardJournal deletes a kept journal.
+// discardJournal deletes a kept journal, which is the archive that a reset has made of a directory's old journal.
 func (s Service) discardJournal(ctx context.Context, r api.JournalDiscardRequest) (api.Nothing, error) {
 	isToken := func(text string) bool { return text != "" && events.Token(text) == text }
 	if !isToken(r.Kept) || !isToken(string(r.Directory)) {
@@ -233,8 +239,9 @@ func (s Service) removeKept(ctx context.Context, name events.DirectoryName, id e
 	return nil
 }
 
-// keptFrom returns from where, and up to how many bytes, a copy's journal must be retained for its history; see
-// [applier.Config]. Everything that a running restore needs is retained, without a limit.
+// keptFrom returns how much of a copy's journal must be retained so that the directory can be restored to a past
+// moment. from is the position of the oldest automatic restore point, and bytesMax limits the retained bytes. While a
+// restore runs, the entries that it replays are retained too, and bytesMax is zero, which means no limit.
 func keptFrom(st *store.Store) (from events.Position, bytesMax uint64) {
 	keep, points, _ := st.RestorePoints().Points()
 	isAutomatic := func(p *store.RestorePoint) bool { return p.Name == "" }

@@ -51,13 +51,14 @@ func (rc RemoteCopy) History(ctx context.Context, ours lineage.History) (lineage
 	return theirs, err
 }
 
-// HistoryAndDisk is History, and also returns which remote disk is too full to follow, or "".
+// HistoryAndDisk fetches the history of the copy at the other site, as far back as a comparison with our own history
+// needs. fullDisk names a disk at that site that is too full for its copy to follow, or is "".
 func (rc RemoteCopy) HistoryAndDisk(ctx context.Context, ours lineage.History) (theirs lineage.History, fullDisk string, err error) {
 	request := api.HistoryRequest{Site: rc.Self}
 	if n := len(ours.Tags); n > 0 {
 		request.Known = ours.Tags[n-1].Mark
 	}
-	// The pages come newest first. Older tags than a shared one are not needed.
+	// The pages come newest first. Once a page has a tag that both histories share, older tags are not needed.
 	for page := range tagPagesMax {
 		reply, err := rc.read(ctx, request)
 		if err != nil {
@@ -80,6 +81,7 @@ func (rc RemoteCopy) HistoryAndDisk(ctx context.Context, ours lineage.History) (
 // Identity fetches the id of the remote history, because sites may have different directories of one name. It returns
 // "" if the remote copy has no history yet.
 func (rc RemoteCopy) Identity(ctx context.Context) (history string, err error) {
+	// Below: 1 asks for a reply without tags.
 	reply, err := rc.read(ctx, api.HistoryRequest{Site: rc.Self, Below: 1})
 	return reply.History, err
 }
@@ -115,7 +117,8 @@ type SplitBrain struct {
 	Others []events.PeerAdded
 }
 
-// Describe reports how the two histories have diverged, and how to resolve it. It omits what it cannot determine.
+// Describe reports how this site's history and that of the peer's copy have diverged, what each side has written since,
+// and how to resolve the split brain. It omits what it cannot determine.
 func (b SplitBrain) Describe(ctx context.Context, at RemoteCopy) *api.Split {
 	common := b.Relation.Common
 	s := &api.Split{
@@ -127,7 +130,9 @@ func (b SplitBrain) Describe(ctx context.Context, at RemoteCopy) *api.Split {
 		_, s.Ours.Site = events.CopyPeer(b.Self.Site.UUID, b.Self.Site.Name, b.Name.Pool)
 	}
 
-	// The peer is asked first: searching our journal can use up the timeout, and only that search has a fallback.
+	// The peer is asked before our own journal is searched for the times of writes. That search can use up the
+	// timeout, and it can fall back on the times of claims, whereas the request has no fallback. Below: 1 asks for a
+	// reply without tags.
 	sent := time.Now()
 	changed, err := at.read(ctx, api.HistoryRequest{Site: at.Self, Below: 1, Changed: true, Since: common.Position})
 	lead := clockLead(sent, time.Now(), changed.Now)
@@ -141,6 +146,7 @@ func (b SplitBrain) Describe(ctx context.Context, at RemoteCopy) *api.Split {
 	s.Ours.Writes = WritesSince(ctx, b.Store, b.Journal, common.Position)
 	reportsNoTimes := changed.Writes.Until == 0 && s.Theirs.Entries > 0
 	mayHaveWritten := err != nil || changed.Objects > 0
+	// If the peer has not said when it wrote, estimate the period from the claims in its history.
 	if reportsNoTimes && mayHaveWritten {
 		common.Time = s.CommonTime
 		s.Theirs.Writes = entriesPeriod(b.Theirs, common)
@@ -173,7 +179,8 @@ func (b SplitBrain) side(name string, primary bool, end events.Mark, rest lineag
 	return side
 }
 
-// commonTime returns when the common position was written, or zero if our journal no longer has it.
+// commonTime returns when the last position that both histories share was written. It returns zero if that position is
+// not a claim and our journal no longer has it.
 func (b SplitBrain) commonTime(ctx context.Context) events.Instant {
 	common := b.Relation.Common
 	for _, t := range b.Ours.Tags {
@@ -197,15 +204,17 @@ func Owns(h lineage.History, site string) bool {
 	return n > 0 && h.Tags[n-1].Site == site && h.Tags[n-1].Reason != events.TagDemoted
 }
 
-// PrimaryPlace returns where commands reach the site that has claimed the copy's last tag.
+// PrimaryPlace returns where an operator must run a command that is meant for the directory's primary. The primary is
+// taken to be the site that has claimed the copy's last tag.
 func (c *Copy) PrimaryPlace() (at hints.Place) {
 	tag, s := c.Store.Tag(), c.Dir.Service
 	if tag != nil && tag.Site != s.Node.Site.UUID {
-		at.Site = tag.Site // beyond the peers only its UUID is known
+		at.Site = tag.Site // of a site that is not a peer, only the UUID is known
 		if peer, ok := s.Followers.Peers.Find(c.Dir.Name.Pool, tag.Site); ok {
 			at = hints.PlaceOf(peer)
 		}
 	} else if s.Followers != nil {
+		// The primary is at this site. If this pool is a second copy of another pool here, name that pool.
 		at.Pool = s.Followers.Peers.CopyOf(c.Dir.Name.Pool)
 	}
 	return at

@@ -58,8 +58,9 @@ type watchedStore struct {
 // WatchFiles has the lost files of a store restored and reported, until the store is closed. A [Copy] does that itself.
 func (s Service) WatchFiles(st *store.Store) { s.watchStore(&watchedStore{store: st, log: s.Log}) }
 
-// watchStore adds a store to the watch. The marker of the folder of the copies is restored with its files. A store
-// restores nothing on another file system than its own, so an empty mount point gets no marker.
+// watchStore adds a store to those that the service checks for deleted or replaced files. Whenever the store's files
+// are restored, so is the marker file that identifies the node's folder of copies. A store restores files only on its
+// own file system, so the marker is never written into the empty mount point of an unmounted disk.
 func (s Service) watchStore(w *watchedStore) {
 	data := s.Node.Data
 	w.store.HeldFiles().OnRestore(func() {
@@ -70,7 +71,9 @@ func (s Service) watchStore(w *watchedStore) {
 	s.files.add(w)
 }
 
-// watchFiles is [Service.WatchFiles] for the store of a [Copy].
+// watchFiles has the service restore the files of a copy's store that are deleted or replaced while the store is open.
+// Restored files count as repairs and cause a lifecycle event. If a restore leaves the store failed, the copy's applier
+// is made to notice, so that the host reopens the store.
 func (d *Directory) watchFiles(st *store.Store) {
 	restored := func(lost store.LostFiles) {
 		d.repairs.Restored(lost.Blocks())
@@ -84,7 +87,8 @@ func (d *Directory) watchFiles(st *store.Store) {
 	d.Service.watchStore(&watchedStore{store: st, log: d.Log, restored: restored, failed: failed})
 }
 
-// files returns the watch of the copy's store, or one that nothing checks if the service has none.
+// files returns the record in which the service tracks the deleted or replaced files of the copy's store. If the
+// service does not watch the store, it returns a new record, which no periodic check updates.
 func (c *Copy) files() *watchedStore {
 	for _, s := range c.Dir.Service.files.of(c.Store.Identity().Directory) {
 		if s.store == c.Store {
@@ -134,7 +138,8 @@ func (w *fileWatch) open() []*watchedStore {
 	return slices.Concat(slices.Collect(maps.Values(w.stores))...)
 }
 
-// run checks the stores until ctx ends. A hung disk can block it, so nothing waits for its end.
+// run periodically checks all open stores for deleted or replaced files, until ctx ends. The longer the checks take,
+// the longer it rests between them. A hung disk can block it, so nothing waits for it to return.
 func (w *fileWatch) run(ctx context.Context) {
 	if w == nil {
 		return
@@ -150,8 +155,9 @@ func (w *fileWatch) run(ctx context.Context) {
 	}
 }
 
-// check looks for lost files. It restores them once two checks have found the same, so that it gets in the way of no
-// command that is still deleting or moving files.
+// check looks for files of the store that were deleted or replaced while open. It starts to restore them only when two
+// checks in a row have found the same files, so that it does not interfere with a command that is still deleting or
+// moving files.
 func (s *watchedStore) check(now time.Time) {
 	lost := s.store.HeldFiles().Lost()
 	s.mu.Lock()
@@ -172,8 +178,9 @@ func (s *watchedStore) check(now time.Time) {
 	}
 }
 
-// restore starts an attempt unless one runs, and returns a channel that is closed when it ends. mu is held. Closing the
-// store waits for an attempt that has its turn.
+// restore starts an attempt to write the store's lost files again, unless an attempt is running. It returns a channel
+// that is closed when the attempt ends. The caller holds mu. Stores take turns at restoring, and once an attempt has
+// its turn, closing the store waits for the attempt.
 func (s *watchedStore) restore() <-chan struct{} {
 	if s.restoring == nil {
 		s.restoring = make(chan struct{})
@@ -182,7 +189,8 @@ func (s *watchedStore) restore() <-chan struct{} {
 	return s.restoring
 }
 
-// attemptRestore is one attempt of [watchedStore.restore]. After a failure it sets the time of the next.
+// attemptRestore makes one attempt to write the store's deleted or replaced files again, and records the result. After
+// a failure, it sets the time of the next attempt.
 func (s *watchedStore) attemptRestore() {
 	lost, err := s.store.HeldFiles().RestoreInTurn(s.turn)
 	s.announce(lost, err)
@@ -200,7 +208,8 @@ func (s *watchedStore) attemptRestore() {
 	s.restoring = nil
 }
 
-// announce reports the result of an attempt.
+// announce logs the result of an attempt to restore the store's lost files. It also tells the host if files were
+// restored, or if the store has failed.
 func (s *watchedStore) announce(lost store.LostFiles, err error) {
 	switch {
 	case err != nil:
@@ -216,8 +225,9 @@ func (s *watchedStore) announce(lost store.LostFiles, err error) {
 	}
 }
 
-// RestoreFiles restores the files that are lost at this moment. It returns the blocks of those that stay
-// lost, and a description of them.
+// RestoreFiles writes again the copy's files that were deleted or replaced while open, and waits for the result. If
+// that fails, it returns the number of blocks in the lost files and a description for the operator. Otherwise, it
+// returns 0 and "".
 func (c *Copy) RestoreFiles(ctx context.Context) (blocks uint64, text string) {
 	s := c.files()
 	s.mu.Lock()
@@ -247,7 +257,7 @@ func (s *watchedStore) describe() *api.LostFiles {
 	return lost
 }
 
-// unsafe returns an error while the store could not be opened again after a crash.
+// unsafe returns an error while the store lacks a file without which it could not be opened again after a crash.
 func (s *watchedStore) unsafe() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -257,13 +267,14 @@ func (s *watchedStore) unsafe() error {
 	return fmt.Errorf("files of it were deleted or replaced while in use, such as %s", filepath.Join(s.store.Folder(), s.lost.Names[0]))
 }
 
-// describe adds to b the lost files of all stores of a directory, and the lost checksums of those of a [Copy].
+// describe adds to b the files that were deleted or replaced in any open store of a directory. For a store that belongs
+// to a [Copy], it also adds the missing checksum files.
 func (w *fileWatch) describe(id events.DirectoryID, b *api.BadBlocks) {
 	for _, s := range w.of(id) {
 		if lost := s.describe(); lost != nil {
 			b.LostFiles = append(b.LostFiles, *lost)
 		}
-		ofCopy := s.restored != nil
+		ofCopy := s.restored != nil // only the store of a Copy has this callback
 		if ofCopy && !s.closed() {
 			b.LostChecksums = append(b.LostChecksums, s.store.LostChecksums()...)
 		}

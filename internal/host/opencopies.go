@@ -35,7 +35,7 @@ func (s Service) OpenCopies() map[string]CopyInfo {
 	return maps.Clone(s.open.byFolder)
 }
 
-// add records a copy, or what has changed in it.
+// add records a copy in the list of open copies, under its folder. A further call for the same copy updates the record.
 func (o *openCopies) add(c *Copy) {
 	kind := api.CopyReplica
 	switch {

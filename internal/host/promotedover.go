@@ -12,8 +12,8 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// LastWrite returns when an image of a copy last changed, by its writer's clock. If the journal no longer has that
-// change, exact is false and the result is an upper bound.
+// LastWrite returns when an image of a copy last changed, by the writer's clock. If neither the last claim nor the
+// journal has the time of that change, exact is false and the result is an upper bound.
 func LastWrite(ctx context.Context, st *store.Store, log *bus.Log) (at events.Instant, exact bool) {
 	last := st.LastWritten()
 	h := HistoryOf(st)
@@ -28,8 +28,9 @@ func LastWrite(ctx context.Context, st *store.Store, log *bus.Log) (at events.In
 	return tagPeriod(h, last).Until, false
 }
 
-// promotedOver describes the other side's first forced promotion, or returns nil. changed is set if an image has changed
-// here since the histories diverged.
+// promotedOver describes the first forced promotion on the other side of a split brain, and whether this site still
+// wrote after that promotion. It returns nil if there was no forced promotion. changed is true if an image has changed
+// at this site since the histories diverged.
 func (b SplitBrain) promotedOver(ctx context.Context, at RemoteCopy, changed bool) *api.PromotedOver {
 	promotion, found := lists.Find(b.Relation.Theirs.Tags, func(t events.TagClaimed) bool { return t.Reason == events.TagForced })
 	if !found {
@@ -44,7 +45,8 @@ func (b SplitBrain) promotedOver(ctx context.Context, at RemoteCopy, changed boo
 		over.LastWrite = last
 	}
 
-	// Compare the two timestamps, with the difference of the sites' clocks.
+	// The write and the promotion were stamped by different sites' clocks, so read the other site's clock to allow for
+	// the difference. Below: 1 asks for a reply without tags.
 	sent := time.Now()
 	reply, err := at.read(ctx, api.HistoryRequest{Site: at.Self, Below: 1})
 	over.WrittenAfter = api.WrittenUnknown
@@ -55,8 +57,9 @@ func (b SplitBrain) promotedOver(ctx context.Context, at RemoteCopy, changed boo
 	return over
 }
 
-// clockLead returns how far another clock is ahead at most, given its reading during a request. It is zero if the
-// reading is missing, or shows no difference.
+// clockLead returns how far another site's clock is ahead of ours at most, which is negative if that clock is slow.
+// theirs is a reading of that clock, taken during a request that lasted from sent to answered. The result is zero if
+// the reading is missing (zero), or lies within the request and so shows no difference.
 func clockLead(sent, answered time.Time, theirs events.Instant) time.Duration {
 	if theirs == 0 {
 		return 0
@@ -67,9 +70,10 @@ func clockLead(sent, answered time.Time, theirs events.Instant) time.Duration {
 	return 0
 }
 
-// writtenAfter decides whether a write came after a promotion. gap is the difference of their timestamps, and lead how
-// far the promotion's clock is ahead now. Either clock may have been set since, so the answer must hold both with and
-// without that correction.
+// writtenAfter decides whether a write at this site came after a promotion at another site. gap is the write's
+// timestamp minus the promotion's, and lead is how far the other site's clock is ahead now. Either clock may have been
+// set since, so the answer must hold both with and without the correction by lead. If exact is false, the write's
+// timestamp is only an upper bound, which can prove "no" but not "yes".
 func writtenAfter(gap, lead time.Duration, exact bool) api.Written {
 	switch {
 	case max(gap, gap+lead) < 0:
@@ -83,14 +87,15 @@ func writtenAfter(gap, lead time.Duration, exact bool) api.Written {
 // clockSlack is how far two clocks may differ before one counts as wrong.
 const clockSlack = time.Second
 
-// doubtClocks takes back what a comparison has concluded from a wrong clock. now and theirNow are readings of both clocks,
-// and lead is the result of [clockLead].
+// doubtClocks removes from the description of a split brain the conclusions that may rest on a wrong clock: whether
+// this site wrote after the other site's promotion, and the advice on which side to keep. now and theirNow are readings
+// of this site's clock and the other site's, and lead is how far the other site's clock is ahead.
 func doubtClocks(s *api.Split, now, theirNow events.Instant, lead time.Duration) {
 	wasWrong := hasImpossibleTime(s.Ours, s.CommonTime, now) || hasImpossibleTime(s.Theirs, s.CommonTime, theirNow)
 	if wasWrong && s.PromotedOver != nil && s.Ours.Writes.Until != 0 {
 		s.PromotedOver.WrittenAfter = api.WrittenUnknown
 	}
-	if s.Keep == "" {
+	if s.Keep == "" { // no side was recommended
 		return
 	}
 
@@ -115,7 +120,8 @@ func doubtClocks(s *api.Split, now, theirNow events.Instant, lead time.Duration)
 	}
 }
 
-// hasImpossibleTime reports whether a side has a time from before the split, or from the future. A zero is not known.
+// hasImpossibleTime reports whether the promotion or the last write of one side of a split brain is dated before the
+// split or after now, which proves that a clock was wrong. A time of zero is unknown, and is not compared.
 func hasImpossibleTime(s api.SplitSide, split, now events.Instant) bool {
 	impossible := func(at events.Instant) bool {
 		beforeSplit := split != 0 && split.Sub(at) > clockSlack

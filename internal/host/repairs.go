@@ -13,8 +13,9 @@ import (
 	"tidemark/internal/store"
 )
 
-// newRepairer returns the repairer for one of the directory's stores. A store that is not mirrored, that of local images
-// or a staging copy, has no other copies and emits no events about blocks. It also has the store's lost files restored.
+// newRepairer returns the repairer of bad blocks for one of the directory's stores. It also has the service restore the
+// store's files if they are deleted. mirrored is false for the store of local images and for a staging copy. Such a
+// store has no other copies to repair from, and emits no events about blocks.
 func (d *Directory) newRepairer(st *store.Store, mirrored bool) *repair.Repairer {
 	d.watchFiles(st)
 	emitNothing := func(string, events.Lifecycle, string, *events.RepairNote) {}
@@ -33,7 +34,8 @@ func (d *Directory) newRepairer(st *store.Store, mirrored bool) *repair.Repairer
 	return repair.New(cfg)
 }
 
-// copiesOf finds a directory's copies at other nodes among the followers of its journal, and its peers in POOLS.
+// copiesOf returns the means to find a directory's other copies, for repairs. The copies at other nodes are found among
+// the followers of the journal, and the copies at other sites among the peers of the pool.
 func (s Service) copiesOf(id events.DirectoryID, name events.DirectoryName) repair.Copies {
 	return repair.Copies{
 		Conn: s.Bus.Conn(), Permissions: s.permissions, Links: s.Links, Self: s.Node.Site.UUID, Directory: id, Name: name,
@@ -47,7 +49,8 @@ func (s Service) copiesOf(id events.DirectoryID, name events.DirectoryName) repa
 	}
 }
 
-// otherCopies finds the directory's other copies, and those of the directory that it was cloned from.
+// otherCopies returns the means to find the copies from which bad blocks can be repaired. These are the directory's
+// other copies and, if the directory is a clone, the copies of its parent, the directory that it was cloned from.
 func (d *Directory) otherCopies() repair.Copies {
 	s := d.Service
 	others := s.copiesOf(d.ID, d.Name)
@@ -58,7 +61,8 @@ func (d *Directory) otherCopies() repair.Copies {
 		name, _ := events.ParseDirectory(from.Name) // without a name it has no peers
 		parent := s.copiesOf(events.DirectoryID(events.Token(string(from.Directory))), name)
 		elsewhere := parent.Nodes
-		// The owner answers at its seat, whichever node has that, and this node may have a standby.
+		// Requests reach the parent's owner through its seat, so its node need not be named. This node is added to the
+		// others, because it may have a standby of the parent.
 		parent.Owner = func() string { return "" }
 		parent.Nodes = func() []string { return append(elsewhere(), s.Node.Name) }
 		others.Parent = &parent
@@ -82,8 +86,10 @@ func (d *Directory) BadBlocks(open *Copy) (b api.BadBlocks) {
 	return b
 }
 
-// Health returns the health of a copy that works, whatever damage its blocks have. One with lost files counts as
-// failing and not as faulty, so that it stays open unless policy has a better one: its descriptors may have the only copy.
+// Health returns the health of a copy that works, whatever damage its blocks have.
+//
+// A copy whose vital files were deleted while open counts as failing, and not as faulty. It therefore stays open unless
+// policy has a better copy. That matters because its open file descriptors may be the only way left to read the data.
 func (c *Copy) Health() Health {
 	return Health{
 		Condition: events.CopySound,
@@ -96,8 +102,9 @@ func (c *Copy) Health() Health {
 // a follower waits for an object.
 const RepairWait = 5 * time.Second
 
-// TryRepair records as damage those suspect blocks that are bad and that something shows, and waits at most limit for
-// their repair. cured is false if none of them has changed, so that there is no point in reading them again.
+// TryRepair checks some suspect blocks again. Blocks that are really bad, and that an image, a snapshot or the like
+// still shows, are recorded as damage. It then waits at most limit for their repair; with a limit of zero, it starts no
+// repair. cured is true if at least one suspect block is not damaged any more, so that another read is worthwhile.
 func (c Catalog) TryRepair(ctx context.Context, limit time.Duration, suspects ...store.Damage) (cured bool, err error) {
 	var damage []store.Damage
 	var suspected, left uint64

@@ -10,8 +10,8 @@ import (
 	"tidemark/internal/store"
 )
 
-// RequireRevision returns an error if a known copy cannot read the entries of a revision. The error names the copy to
-// update.
+// RequireRevision returns an error if a known copy of the directory cannot read journal entries of the given format
+// revision. what names the feature that needs the revision. The error tells the operator which copy to upgrade.
 func (d *Directory) RequireRevision(revision events.Revision, what string) error {
 	oldest := d.Service.Followers.Oldest(d.ID, "")
 	if oldest.Reads >= revision {
@@ -45,9 +45,11 @@ func SchedulesRevision(st *store.Store) (revision events.Revision) {
 	return revision
 }
 
-// AppliedRevision returns a revision that the last owner of a store's history is known to support.
+// AppliedRevision returns a revision of the entry format that the directory's last owner is known to support, because
+// the store uses a feature that needs the revision. It returns zero if the store uses no such feature.
 func AppliedRevision(st *store.Store) events.Revision {
-	// Only existing schedules count. Their snapshots prove nothing: once the schedules are gone, an older site may be primary.
+	// Only existing schedules count. The snapshots of a removed schedule prove nothing, because a site with an older
+	// release may have become primary since the removal.
 	if revision := SchedulesRevision(st); revision > 0 {
 		return revision
 	}

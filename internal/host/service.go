@@ -92,8 +92,9 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 	return s
 }
 
-// Run delivers acquire and release requests to h, and serves s.Handlers, until ctx ends. It calls ready once
-// the followers are loaded, so that nothing that a follower needs can be trimmed.
+// Run runs the service until ctx ends: it delivers policy's requests to acquire and release directories to h, runs
+// s.Tasks and serves s.Handlers. It calls ready and delivers requests only after the records of all followers are
+// loaded, so that no entry that a follower needs can be trimmed.
 func (s Service) Run(ctx context.Context, h agent.Host, ready func()) error {
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return s.Followers.Follow(inner, s.Bus) })
@@ -126,8 +127,10 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func()) error {
 	return nil
 }
 
-// Reporting returns the handler that reports the directories of a node's service: all, or only the unusual ones. A
-// request that asks something else goes to answer, which may be nil.
+// Reporting returns the handler that reports the statuses of a service's directories: of all directories or, if the
+// request says so, only of those that are unhealthy or have jobs. The clones of a plan's drill are left out. Each
+// function in more adds to the report. A request about an old copy or about disk usage is passed to answer instead,
+// unless answer is nil.
 func Reporting(node, service string, statuses func() []api.ReportedStatus,
 	answer func(context.Context, api.ReportRequest) (api.Report, error), more ...func(*api.Report),
 ) rpc.Handler {
@@ -162,7 +165,8 @@ func Reporting(node, service string, statuses func() []api.ReportedStatus,
 // reportNATS adds the faults that the process has found in its NATS servers and streams.
 func (s Service) reportNATS(r *api.Report) { r.NATSFaults = s.Bus.Faults() }
 
-// answerQuestion reports the node's usage, or whether an old copy is needed.
+// answerQuestion answers a report request that asks what takes the node's disk space, or whether an old copy is still
+// needed. In the second case, out.Needed says why the copy must stay, and is empty if it may be deleted.
 func (s Service) answerQuestion(ctx context.Context, r api.ReportRequest) (out api.Report, err error) {
 	out.Node = s.Node.Name
 	out.Service = s.Name

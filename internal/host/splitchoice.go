@@ -16,8 +16,9 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// WritesSince returns when data were first and last written after a position, or zero if none were. Where the journal
-// is trimmed, the times of claims stand in, which can only widen the period.
+// WritesSince returns the period from the first to the last write after a position, or a zero period if nothing was
+// written. If the journal no longer has one of these entries, the time of a neighbouring claim is used instead, which
+// can only widen the period.
 func WritesSince(ctx context.Context, st *store.Store, journal *bus.Log, since events.Position) api.Period {
 	last := st.LastWritten()
 	if last <= since {
@@ -55,7 +56,9 @@ func tagPeriod(h lineage.History, p events.Position) api.Period {
 	return period
 }
 
-// entriesPeriod bounds the times of a history's entries after a mark by its claims, for a site that reports no times.
+// entriesPeriod estimates when a history's entries after the mark common were written. It is used for a site that does
+// not report the times of its writes. The period reaches from the last claim before these entries (or from common) to
+// the first claim after them (or to the end of the history).
 func entriesPeriod(h lineage.History, common events.Mark) api.Period {
 	period := api.Period{From: common.Time, Until: h.End.Time}
 	for _, t := range h.Tags {
@@ -81,8 +84,9 @@ func lastPromotion(tags []events.TagClaimed) events.Instant {
 	return 0
 }
 
-// preferredSide returns the side of a split brain that is offered first, and why. It is not sure if that side may lack
-// the writes that are wanted. The result does not depend on the order of the sides, so both sites give the same advice.
+// preferredSide returns the side of a split brain whose history the operator is advised to keep, and the reason. sure
+// is false if that side may lack writes that the operator wants. The result does not depend on the order of a and b, so
+// both sites give the same advice.
 func preferredSide(a, b *api.SplitSide) (keep *api.SplitSide, why string, sure bool) {
 	// Make a the side that was promoted last or, failing that, written last. The name breaks a tie.
 	order := cmp.Or(cmp.Compare(b.Promoted, a.Promoted), cmp.Compare(b.Writes.Until, a.Writes.Until), cmp.Compare(a.Site, b.Site))
@@ -95,7 +99,7 @@ func preferredSide(a, b *api.SplitSide) (keep *api.SplitSide, why string, sure b
 	switch {
 	case promoted && b.Writes.Until <= a.Promoted:
 		return a, a.Site + " was promoted last", true
-	case promoted && a.Writes.Until == 0:
+	case promoted && a.Writes.Until == 0: // a has not been written since the split
 		return b, fmt.Sprintf("guests have written only at %s since %s was promoted", b.Site, a.Site), true
 	case inUse(a, b):
 		return a, a.Site + " is the only primary and has the newest writes", true
@@ -107,7 +111,9 @@ func preferredSide(a, b *api.SplitSide) (keep *api.SplitSide, why string, sure b
 	return a, "neither site was promoted over the other", false
 }
 
-// advise fills in the alternative command lines that resolve a split brain with a peer, the preferred one first.
+// advise adds to s the operator's choices for resolving a split brain with a peer. Each choice has the commands that
+// keep one side's history, and the preferred choice comes first. s.Keep names the side to keep only if the preference
+// is certain.
 func (b SplitBrain) advise(s *api.Split, peer events.PeerAdded) {
 	ours := hints.Place{Site: b.Self.Site.Name, URL: b.Self.URL, Primary: b.Primary}
 	// Programs find a choice by the words that end its line.

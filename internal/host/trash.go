@@ -91,10 +91,14 @@ func (t *Trash) list() api.Trash {
 	return out
 }
 
+// describe returns an image of the trash in the form of the API, with the time until which it is kept. keep is the
+// trash's retention.
 func (t *Trash) describe(image trashed, keep time.Duration) api.RemovedImage {
 	now := time.Now()
 	until := image.Since.Time().Add(keep)
-	// Use the copy's own count only where it differs from the stamp, because it varies slightly with each request.
+	// The image really expires by its age, which also depends on the copy's running time. A time that is computed from
+	// the age varies slightly with each request, so it is shown only if it clearly differs from the time that the
+	// timestamp gives.
 	counted := now.Add(keep - t.age(image, now))
 	if counted.Sub(until).Abs() > trashCheckInterval {
 		until = counted
@@ -105,7 +109,8 @@ func (t *Trash) describe(image trashed, keep time.Duration) api.RemovedImage {
 	}
 }
 
-// age returns the age by which an image expires.
+// age returns the age of an image in the trash, which is compared with the retention. The age is at most the time that
+// the copy has run since the image's removal, so that a wrong clock expires nothing.
 func (t *Trash) age(image trashed, now time.Time) time.Duration {
 	at := image.At
 	// The position of an image in a replaced copy may be of another history. But the image is older than the node's
@@ -188,7 +193,8 @@ func (t *Trash) recentlyRead(name string, now time.Time) bool {
 	return false
 }
 
-// Run deletes expired images until ctx ends. Its failures do not affect the directory.
+// Run deletes the expired images from the trash, until ctx ends. It also deletes images early while the disk is nearly
+// full. A failure is only logged, and does not affect the directory.
 func (t *Trash) Run(ctx context.Context) {
 	logged := ""
 	for poller := t.wakeup.Poller(); ; {
@@ -253,8 +259,11 @@ func (t *Trash) expire(now time.Time) error {
 	return nil
 }
 
-// shouldDelete decides whether to delete an image. keep is the whole retention, and left what remains of it for the image.
-// fullSince is when the disk became nearly full, or zero. See trashPressureGrace.
+// shouldDelete decides whether to delete an image from the trash. keep is the whole retention, and left is the part of
+// it that remains for the image. fullSince is when the disk became nearly full, or zero if it is not.
+//
+// An expired image is always deleted. Any other image is deleted once the disk has been nearly full for a grace period.
+// The grace is proportional to left, so the oldest images go first, across all directories.
 func shouldDelete(left, keep time.Duration, fullSince, now time.Time) bool {
 	if left <= 0 {
 		return true

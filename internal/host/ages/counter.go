@@ -71,8 +71,8 @@ func Open(fsys vfs.FS, folder string, at events.Mark, log *slog.Logger) *Counter
 	return c
 }
 
-// HoldWhile keeps every age at zero while holds reports true. Each item then gets its whole retention again, where a mere
-// pause could leave an operator only seconds.
+// HoldWhile keeps every age at zero while holds reports true. Afterwards, each item has its whole retention again. If
+// the count only paused, an item could expire seconds after the hold, before an operator can act.
 func (c *Counter) HoldWhile(holds func() bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -80,7 +80,8 @@ func (c *Counter) HoldWhile(holds func() bool) {
 	c.advance()
 }
 
-// advance counts up to the present. The caller holds mu.
+// advance adds the time since the last call to the copy's running time. During a hold (see [Counter.HoldWhile]), no
+// time is added and every age is zero. The caller holds mu.
 func (c *Counter) advance() {
 	now := time.Now()
 	wasHeld := c.held
@@ -98,7 +99,9 @@ func (c *Counter) advance() {
 	c.counted = now
 }
 
-// Applied records that the copy has applied the message that ends at a mark.
+// Applied records that the copy has now applied the message that ends at a mark. If the message's timestamp is clearly
+// earlier than that of the previous message, it also records a [Setback]. The timer that it sets is the one that saves
+// the record.
 func (c *Counter) Applied(end events.Mark) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -115,7 +118,7 @@ func (c *Counter) Applied(end events.Mark) {
 	case c.timer == nil: // not started
 	case setBack: // store it at once: after the next checkpoint, no replay would show it again
 		c.timer.Reset(0)
-	case c.resting:
+	case c.resting: // the timer was off, because there was nothing worth saving
 		c.timer.Reset(wait.Until(saveIntervalMin))
 	}
 	c.stamp = end.Time
@@ -130,9 +133,12 @@ func (c *Counter) Since(at events.Position) time.Duration {
 	return c.record.since(at)
 }
 
-// Date returns when the entry at a position was made, by the present clock. That is its stamp, unless the copy has run with
-// the entry for longer than the stamp allows. Date then returns when the copy reached the position. known is false if
-// that may be too late, as for an entry from before this opening: the time while the copy was closed is not counted.
+// Date returns when the entry at a position was made, by the present clock. Normally that is stamp, the entry's
+// timestamp. If the copy already had the entry before that time, the timestamp is wrong, and Date returns when the copy
+// reached the position.
+//
+// known is false if the returned time may be too late. For example, the entry may be from before this opening, and the
+// time while the copy was closed is not counted.
 func (c *Counter) Date(at events.Position, stamp events.Instant) (made events.Instant, known bool) {
 	reached := events.InstantOf(time.Now().Add(-c.Since(at)))
 	if stamp.Sub(reached) <= skewMax {
@@ -151,8 +157,9 @@ func (c *Counter) Setbacks() []Setback {
 	return slices.Clone(c.record.Setbacks)
 }
 
-// Start stores the count from time to time, and at stop. retentions returns the ages at which the copy's items expire.
-// Without one, nothing is stored. It uses no goroutine meanwhile, because a node may have thousands of idle copies.
+// Start saves the copy's running time to its file periodically, and once more when stop is called. retentions returns
+// the ages at which the copy's items expire. While it returns no age, nothing is saved. Start uses a timer and no
+// goroutine, because a node may have thousands of idle copies.
 func (c *Counter) Start(retentions func() []time.Duration) (stop func()) {
 	maintain := func(final bool) {
 		c.saving.Lock()
@@ -167,8 +174,10 @@ func (c *Counter) Start(retentions func() []time.Duration) (stop func()) {
 	return func() { maintain(true) }
 }
 
-// takeDue returns the record if it is to be stored now, and sets the timer. The timer rests once the stored count shows
-// every position as expired. With final, it stops the timer.
+// takeDue returns a copy of the record of running times, with due set, if the record should be saved now. It also sets
+// the timer for the next check. The timer stays off until the next message if there are no retentions, or if the saved
+// record already shows every position as older than the longest retention. If final is set, the timer is stopped for
+// good.
 func (c *Counter) takeDue(retentions []time.Duration, final bool) (r record, due bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -197,6 +206,7 @@ func (c *Counter) takeDue(retentions []time.Duration, final bool) (r record, due
 	return r, due
 }
 
+// save writes the record of running times to the copy's file. Of several failures in a row, it logs only the first.
 func (c *Counter) save(r record) {
 	data, err := json.Marshal(r)
 	if err == nil {

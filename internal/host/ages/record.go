@@ -54,7 +54,8 @@ func (r *record) since(at events.Position) time.Duration {
 	return 0
 }
 
-// reach records that the copy is at a position now. If it has gone back, later positions are new when they come again.
+// reach records that the copy is at a position now. If the copy has gone back, the records of later positions are
+// dropped, so that those positions count as new when the copy reaches them again.
 func (r *record) reach(at events.Position) {
 	last := len(r.Samples) - 1
 	switch {
@@ -71,7 +72,9 @@ func (r *record) reach(at events.Position) {
 	}
 }
 
-// thin drops samples whose neighbours are close. Their positions then count from the next sample, so as a little younger.
+// thin bounds the size of the record. Each sample says when the copy reached a position, and thin drops a sample if its
+// two neighbours are close together compared with their age. The positions of a dropped sample then count from the next
+// sample, so they look a little younger.
 func (r *record) thin() {
 	kept := r.Samples[:1]
 	for i := 1; i < len(r.Samples); i++ {
@@ -89,8 +92,9 @@ func (r *record) thin() {
 	r.Samples = kept
 }
 
-// Of returns the age by which an item expires: the lesser of its age by the wall clock and the time that its copy has run
-// with it. A stamp in the future says nothing, so the latter then counts alone.
+// Of returns the age that is compared with an item's retention. stamp is the item's timestamp, and ran is how long the
+// copy has run with the item. The age is the lesser of ran and the time since stamp, so that a wrong clock expires
+// nothing early. A stamp in the future says nothing, so ran then counts alone.
 func Of(stamp, now events.Instant, ran time.Duration) time.Duration {
 	if stamp > now {
 		return ran

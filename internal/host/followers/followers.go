@@ -92,8 +92,9 @@ func (t *Tracker) Admit(pool, site string) error {
 	return t.Peers.Check(pool, site)
 }
 
-// Needed returns the position below which no follower needs a directory's journal. It ignores sites that are no longer
-// peers of the pool, and the site whose UUID is primary, because its commit positions here predate its promotion.
+// Needed returns the position below which no follower needs a directory's journal. It ignores the followers at sites
+// that are no longer peers of the pool. It also ignores the followers at the primary site, whose UUID is given, because
+// their commit positions here date from before that site's promotion.
 func (t *Tracker) Needed(id events.DirectoryID, pool, primary string) events.Position {
 	return t.Positions.Needed(id, t.Self(), func(f events.PositionCommitted) bool {
 		return f.Site == t.node.Site.UUID || (f.Site != primary && t.Peers.Has(pool, f.Site))
@@ -150,7 +151,7 @@ func (t *Tracker) Register(ctx context.Context, b *bus.Bus, f events.PositionCom
 	f.Role = events.Slave
 	f.Registered = true
 	if known, err := t.find(f.Directory, f.Client); err == nil {
-		f.LagAllowed = known[0].LagAllowed // until its next report
+		f.LagAllowed = known[0].LagAllowed // it stays until the follower's next report
 	}
 	last, _ := t.Positions.Last(f.Directory, f.Client)
 	f.Starts = last.Starts
@@ -210,9 +211,10 @@ func (t *Tracker) Dismiss(ctx context.Context, b *bus.Bus, id events.DirectoryID
 	return t.unregisterAll(ctx, b, id, func(f events.PositionCommitted) bool { return f.Client == name })
 }
 
-// Overrule republishes the state of disconnected followers that have since reported themselves as connected. The stream
-// retains only the latest record of each follower, so a new reader would otherwise see their report. A follower that
-// was admitted again in the meantime is not affected.
+// Overrule publishes the disconnected state again for each follower that this site has disconnected, but that has since
+// reported itself as connected. The POSITIONS stream retains only the latest record of each follower, so a new reader
+// of the stream would otherwise take the follower for connected. A follower that was admitted again in the meantime is
+// not affected.
 func (t *Tracker) Overrule(ctx context.Context, b *bus.Bus, id events.DirectoryID) error {
 	for _, f := range t.Positions.Overruled(id) {
 		again := f
@@ -232,7 +234,8 @@ func (t *Tracker) RecordIdle(ctx context.Context, b *bus.Bus, f events.PositionC
 	return t.replaceRecord(ctx, b, f, idled)
 }
 
-// replaceRecord publishes f as a follower's record in place of known. It does nothing if there is a newer record.
+// replaceRecord publishes f as a follower's record, provided that the follower's latest record is still known, the
+// record that the caller has read. If there is a newer record, it does nothing.
 func (t *Tracker) replaceRecord(ctx context.Context, b *bus.Bus, known, f events.PositionCommitted) error {
 	last, seq := t.Positions.Last(f.Directory, f.Client)
 	if last != known {
@@ -290,9 +293,11 @@ func (t *Tracker) publish(ctx context.Context, b *bus.Bus, f events.PositionComm
 }
 
 // RetainForFormerPrimary registers the former primary as a follower at mark, so that it can follow from there when it
-// returns. It is called when a directory is promoted here, and does not block. last is the former primary's claim, and
-// reads a revision that the history proves it to support. As for any follower, entries are retained only up to the
-// journal's limits. It does nothing unless that site is a peer that may follow.
+// returns. It is called when a directory is promoted here, and does not wait for that site. last is the former
+// primary's claim. reads is a revision of the entry format that the former primary is known to support.
+//
+// As for any follower, entries are retained only up to the journal's limits. Nothing is registered unless the former
+// primary's site is a peer that may follow.
 func (t *Tracker) RetainForFormerPrimary(ctx context.Context, b *bus.Bus, id events.DirectoryID, pool string,
 	last *events.TagClaimed, mark events.Mark, reads events.Revision,
 ) error {
@@ -322,8 +327,8 @@ func (t *Tracker) ReleaseFormerPrimary(ctx context.Context, b *bus.Bus, id event
 	return t.unregisterAll(ctx, b, id, t.Awaited)
 }
 
-// stopAwaitingSite stops awaiting a site's former primary once f, another node of that site, has registered in its
-// place.
+// stopAwaitingSite is called when the follower f has registered. If the journal is still retained for a former primary
+// at another node of f's site, it removes that record, because f now follows for the site.
 func (t *Tracker) stopAwaitingSite(ctx context.Context, b *bus.Bus, f events.PositionCommitted) error {
 	return t.unregisterAll(ctx, b, f.Directory, func(other events.PositionCommitted) bool {
 		return t.Awaited(other) && other.Site == f.Site && other.Client != f.Client
@@ -347,9 +352,12 @@ func (t *Tracker) unregisterAll(ctx context.Context, b *bus.Bus, id events.Direc
 // ([applier.DuplicateName]). So the journal is retained for both, either can be disconnected for its own lag, and the next
 // reader of POSITIONS sees both.
 
-// trackDuplicates records a follower's report and the connection that it came on. twice is set if another copy reports
-// under the same name. If f is in the connected state, it then publishes the lagging copy's record, and sets f.Mark to
-// the more advanced position.
+// trackDuplicates detects two copies that report their positions under one follower name, as happens after a data
+// folder was copied. It records the report f and the connection that it came on. twice is true if another copy uses the
+// same name.
+//
+// If twice is true and f is in the connected state, trackDuplicates publishes a second record with the position of the
+// lagging copy, and sets f.Mark to the more advanced position. The journal is thus retained for both copies.
 func (t *Tracker) trackDuplicates(ctx context.Context, b *bus.Bus, f *events.PositionCommitted) (twice bool, err error) {
 	connection := rpc.Caller(ctx)
 	if connection == "" {
@@ -366,7 +374,9 @@ func (t *Tracker) trackDuplicates(ctx context.Context, b *bus.Bus, f *events.Pos
 	return true, t.recordDuplicate(ctx, b, *f, twins.Least)
 }
 
-// recordDuplicate publishes the position of the lagging duplicate. A disconnected one stays disconnected.
+// recordDuplicate is called when two copies report under the follower name of f. It publishes least, the position of
+// the lagging copy, in a second record under a derived name. If that record has been disconnected, it stays
+// disconnected.
 func (t *Tracker) recordDuplicate(ctx context.Context, b *bus.Bus, f events.PositionCommitted, least events.Mark) error {
 	f.Client = applier.DuplicateName(f.Client)
 	f.Mark = least
@@ -410,8 +420,9 @@ func (r Reports) Handlers() []rpc.Handler {
 	}
 }
 
-// report serves [api.PositionReport]. The follower must already be registered, under its own site. With request.Over,
-// the record is stored only if the follower's latest record still has that sequence.
+// report serves [api.PositionReport]: it stores the commit position of a follower at another site. The follower must
+// already be registered, under its own site. If request.Over is not zero, the position is stored only if the follower's
+// latest record still has that sequence. The reply's Twice is set if two copies report under the follower's name.
 func (r Reports) report(ctx context.Context, request api.PositionReportRequest) (api.PositionReportReply, error) {
 	var reply api.PositionReportReply
 	f := request.Position
@@ -422,7 +433,7 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 	f.Copying = rpc.Copying(ctx)
 	f.LagAllowed = rpc.LagAllowed(ctx)
 	f.Quarantined = rpc.Quarantined(ctx)
-	f.At = events.InstantOf(time.Now()) // it orders the followers of a site, whose clocks may differ
+	f.At = events.InstantOf(time.Now()) // our clock orders the reports, because the followers' clocks may differ
 
 	known, err := r.lastRecord(ctx, f.Client)
 	switch {
@@ -437,7 +448,7 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 		return reply, fault.New(fault.Usage, "client %s: state %.20q", f.Client, string(f.State))
 	}
 
-	f.Starts = cmp.Or(rpc.HistoryStarts(ctx), known.starts) // a follower that has just opened has none yet
+	f.Starts = cmp.Or(rpc.HistoryStarts(ctx), known.starts) // a follower that has just opened reports no starts yet
 	reply.Twice, err = r.Followers.trackDuplicates(ctx, r.Bus, &f)
 	if err != nil {
 		return reply, err

@@ -14,8 +14,9 @@ import (
 //   - A replica reports the lowest revision of itself and its followers when it connects, and when that changes.
 //   - A source sends the same in its heads, so that a replica that is promoted knows it of its former primary.
 
-// Oldest returns the follower of a directory's journal that supports the lowest revision, or a record without a name if
-// all support this program's. It ignores the followers of the site whose UUID is followed.
+// Oldest returns the record of the follower that can read only the lowest revision of the entry format, among the
+// followers of a directory's journal. If all followers can read this program's revision, it returns a record with that
+// revision and no name. followed is the UUID of a site whose followers are ignored, or "".
 func (t *Tracker) Oldest(id events.DirectoryID, followed string) events.PositionCommitted {
 	oldest := events.PositionCommitted{Reads: events.RevisionNewest}
 	for _, f := range t.readers(id) {
@@ -26,9 +27,10 @@ func (t *Tracker) Oldest(id events.DirectoryID, followed string) events.Position
 	return oldest
 }
 
-// readers returns the records of the other copies that will read a directory's journal. A disconnected follower reads
-// nothing until it is admitted again. Another site follows from one node, which reports for all its copies, so the
-// record that a replica has left at its former node says nothing.
+// readers returns the records of the other copies that will read a directory's journal. It omits disconnected
+// followers, which read nothing until they are admitted again. Of each other site, it keeps only the node that has
+// reported last. A site follows from one node, which reports for all copies of the site, so a record from its former
+// node is outdated.
 func (t *Tracker) readers(id events.DirectoryID) []events.PositionCommitted {
 	all := slices.DeleteFunc(t.Others(id), func(f events.PositionCommitted) bool { return f.State == events.ClientDisconnected })
 	return slices.DeleteFunc(slices.Clone(all), func(f events.PositionCommitted) bool {
@@ -46,9 +48,12 @@ func succeeds(later, earlier events.PositionCommitted) bool {
 	return later.Site == earlier.Site && name != former && later.At > earlier.At
 }
 
-// registeredRevision returns the revision to record for a follower that registers. Its request gives only its own
-// revision, so a lower one that its site has reported for its followers stays until the next report. That does not apply
-// to a follower that is copying, because it sends no report for a long time.
+// registeredRevision returns the revision of the entry format that is recorded as readable for a follower that
+// registers.
+//
+// The request gives only the follower's own revision, whereas the earlier reports of its site also covered the copies
+// that follow it in turn. A lower revision from those reports is therefore kept until the next report. The exception is
+// a follower that is copying objects, because it sends no report for a long time.
 func (t *Tracker) registeredRevision(f events.PositionCommitted) events.Revision {
 	if f.Site == t.node.Site.UUID || f.Copying {
 		return f.Reads
@@ -61,7 +66,8 @@ func (t *Tracker) registeredRevision(f events.PositionCommitted) events.Revision
 	return f.Reads
 }
 
-// heardRevision returns what the site of that name last said that its copies read, if this site has followed it.
+// heardRevision returns the revision of the entry format that the named site last announced as readable by all its
+// copies. It returns zero unless this site has followed that site.
 func (t *Tracker) heardRevision(id events.DirectoryID, site string) events.Revision {
 	if heard := t.Positions.Heard(id); heard.Source == site {
 		return heard.Reads

@@ -38,9 +38,12 @@ type Stored struct {
 	Unprotected string
 }
 
-// StoredIn reads the metadata of a guest's record.
+// StoredIn returns what the metadata of a guest's record say: which hypervisor may run the guest (the holder), and
+// which of its disks are unprotected. name and role are those of the directory here. Values that were written for
+// another directory are ignored.
 func StoredIn(metadata map[string]string, name events.DirectoryName, role events.Role) (s Stored) {
-	// A value begins with the directory's name, because a clone inherits it, but not the guest.
+	// Each value begins with the name of the directory that it was written for. A clone inherits the metadata but does
+	// not have the guest, so own returns "" for a value with another name.
 	own := func(key string) string {
 		pool, _, _ := strings.Cut(metadata[key], "/")
 		if role == events.Master { // a replica's pool may have another name
@@ -59,7 +62,9 @@ func StoredIn(metadata map[string]string, name events.DirectoryName, role events
 	return s
 }
 
-// plain makes a sender's text safe for a message, in which readers look for commands to paste.
+// plain makes a text from a hypervisor safe to show in a message. Operators paste the commands that they find in
+// messages, so the text must not look like a command. It is shortened, loses its backquotes and unprintable characters,
+// and has "tidemark " capitalised.
 func plain(text string) string {
 	shortened := fmt.Sprintf("%.*s", textRunesMax, text)
 	printable := strings.Map(func(r rune) rune {
@@ -71,8 +76,9 @@ func plain(text string) string {
 	return strings.ReplaceAll(printable, "tidemark ", "Tidemark ")
 }
 
-// oneWord is [plain] for a host's name. It also replaces spaces and punctuation, because advice puts the name right before
-// a command, without quotes.
+// oneWord makes a host's name safe to show in a message: it shortens the name, and replaces all but letters, digits and
+// "._-" with "?". Advice to the operator puts the name right before a command, without quotes, so the name must stay
+// one word.
 func oneWord(name string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune("._-", r) {
@@ -114,7 +120,8 @@ func (r *Reports) Hear(report api.GuestReport, now time.Time) {
 	r.add(report, now)
 }
 
-// Relay takes the reports that another site has had at first hand.
+// Relay stores the reports that hypervisors have sent directly to another site, and that this site has received in that
+// site's status. It skips reports that have expired, or that were themselves relayed.
 func (r *Reports) Relay(theirs api.GuestStatus, now time.Time) {
 	for _, report := range theirs.Reports {
 		if !report.Relayed && report.AgeSeconds >= 0 && report.AgeSeconds < lifetime.Seconds() {
@@ -125,8 +132,9 @@ func (r *Reports) Relay(theirs api.GuestStatus, now time.Time) {
 	}
 }
 
-// add stores a report that was made at a time, in place of the same machine's last one. A relayed report replaces one that
-// came at first hand only if that is outdated.
+// add stores a hypervisor's report about the guest, made at the given time, in place of the same machine's last report.
+// A report that another site has relayed replaces a report that came directly only if the direct report is older by
+// more than one reporting interval.
 func (r *Reports) add(report api.GuestReport, at time.Time) {
 	report.GuestHolder = plainHolder(report.GuestHolder)
 	report.Machine = plain(report.Machine)
@@ -150,7 +158,9 @@ func (r *Reports) add(report api.GuestReport, at time.Time) {
 	}
 }
 
-// Status describes the guest. stored is zero while the copy is not open.
+// Status describes the directory's guest from its stored record and the hypervisors' recent reports. stored is zero
+// while the copy is not open. A primary expects a report from the holder, the hypervisor that the record allows to run
+// the guest, and so notes since when the record has named that holder.
 func (r *Reports) Status(stored Stored, role events.Role, now time.Time) api.GuestStatus {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -173,8 +183,10 @@ func (r *Reports) Status(stored Stored, role events.Role, now time.Time) api.Gue
 	return conclude(stored, recent, reportIsDue)
 }
 
-// conclude derives a guest's status from its record and the recent reports. The report of the host that may run the guest
-// overrides the record. due is set if that host should have reported by now.
+// conclude derives a guest's status from its stored record and the hypervisors' recent reports. The report of the
+// holder, the host that may run the guest, overrides the record. due is true if the holder should have reported by now;
+// without its report, the guest then counts as unwatched. Twice lists the reports of hosts that have run the guest at
+// the same time.
 func conclude(stored Stored, recent []api.GuestReport, due bool) api.GuestStatus {
 	s := api.GuestStatus{
 		GuestHolder: stored.GuestHolder, Unprotected: stored.Unprotected, Unwatched: due && stored.Host != "", Reports: recent,
@@ -183,7 +195,7 @@ func conclude(stored Stored, recent []api.GuestReport, due bool) api.GuestStatus
 		s.GuestHolder = r.GuestHolder
 		s.Unprotected = cmp.Or(r.Unprotected, stored.Unprotected) // a disk counts as protected only once the record has it
 		s.Unwatched = false
-		if r.Unprotected != "" && stored.Left == api.Redefined { // only a sync sees that such disks have replaced images
+		if r.Unprotected != "" && stored.Left == api.Redefined { // only `guest sync` sees that unprotected disks have replaced images
 			s.Left = stored.Left
 		}
 	}
@@ -195,8 +207,12 @@ func conclude(stored Stored, recent []api.GuestReport, due bool) api.GuestStatus
 	return s
 }
 
-// holderAmong finds the report with the stored permit. A later permit may be that of a migration that no sync has stored
-// yet, or else of a history that was given up. So it counts only while the guest runs there.
+// holderAmong returns the report of the hypervisor that may run the guest. That is the report with the permit that the
+// guest's record names (stored).
+//
+// If there is no such report, it returns the report with the latest permit that is newer than the stored permit. A
+// newer permit may come from a migration that `guest sync` has not stored yet, but also from a history that was given
+// up. It therefore counts only while the guest runs at that hypervisor, or while no record is known.
 func holderAmong(recent []api.GuestReport, stored api.GuestHolder) (latest api.GuestReport, found bool) {
 	for _, r := range recent {
 		switch {

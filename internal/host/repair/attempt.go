@@ -55,7 +55,8 @@ type answer struct {
 	err    error
 }
 
-// run carries out the attempt, and sets why if blocks stay damaged.
+// run tries to repair the attempt's batch of damaged blocks from the other copies. If blocks stay damaged, it sets
+// a.why to the reason.
 func (a *attempt) run(ctx context.Context) {
 	a.left = a.in.Remaining(a.damage)
 	a.lagging = map[string]answer{}
@@ -82,8 +83,10 @@ func (a *attempt) run(ctx context.Context) {
 	a.Tally.cured(without(found, remaining), time.Now())
 }
 
-// askOthers asks the copies of the site and then the peers, until none is left that is worth waiting for. It asks once
-// more after the wait, because one source may have used that up while another caught up.
+// askOthers asks the other copies for the damaged blocks: first the copies at this site, then the peers and, for a
+// clone, the copies of the directory that it was cloned from. Copies that lag or do not answer are asked again for
+// Timeouts.Wait. One more round follows after that time, because a slow copy may have used up the time while another
+// copy caught up.
 func (a *attempt) askOthers(ctx context.Context) {
 	site := a.Others.Site()
 	peers := a.Others.Peers()
@@ -94,13 +97,14 @@ func (a *attempt) askOthers(ctx context.Context) {
 
 	for began := time.Now(); ; {
 		waited := time.Since(began)
+		// ask returns the copies that are worth asking again.
 		site = a.ask(ctx, site)
 		// A lagging standby may catch up sooner than a peer answers, so it gets a quarter of the wait first.
 		awaitsStandby := len(site) > 0 && len(a.lagging) > 0 && waited <= a.Timeouts.Wait/4
 		if !awaitsStandby {
 			peers = a.ask(ctx, peers)
 		}
-		if len(a.lagging) == 0 { // before any wait: the other copies of a new clone are silent until this one has filled them
+		if len(a.lagging) == 0 { // do not wait for silent copies: those of a new clone answer only once they are filled
 			askParent()
 		}
 		if a.finished() || len(site)+len(peers) == 0 || waited >= a.Timeouts.Wait {
@@ -132,11 +136,13 @@ func explain(outcomes map[string]error) error {
 	return errors.New(strings.Join(all, "; "))
 }
 
-// ask takes what some sources have, and returns those that are worth asking again.
+// ask requests the blocks that are still damaged from some other copies at once, and repairs what it can with their
+// answers. It returns the copies that are worth asking again, because they lag or may soon answer.
 func (a *attempt) ask(ctx context.Context, sources []*Source) (again []*Source) {
 	if len(sources) == 0 || a.finished() {
 		return nil
 	}
+	// Other copies know a block only by a referenced layer that shows it.
 	showings := lists.Map(a.left, a.in.ShownBy)
 	fetch := func(ctx context.Context, s *Source) answer { return a.fetch(ctx, s, showings) }
 
@@ -163,7 +169,8 @@ func (a *attempt) ask(ctx context.Context, sources []*Source) (again []*Source) 
 		answered = append(answered, got)
 	}
 
-	// Then take good blocks by their version, for those of ours whose checksums are lost.
+	// A block whose checksum is lost here cannot be matched. For such a block, take a source's good block if the
+	// object has the same version in both copies.
 	for _, got := range answered {
 		if !a.finished() && a.takeByVersion(ctx, got) {
 			again = append(again, got.source)
@@ -185,7 +192,9 @@ func (a *attempt) bound(ctx context.Context, s *Source) (context.Context, contex
 	return context.WithTimeout(ctx, a.Timeouts.Site)
 }
 
-// fetch requests damaged blocks from a source, unless that has hung a moment ago.
+// fetch requests damaged blocks from another copy, and records whether that copy has answered. showings lists, for each
+// damaged object, the referenced layers that show it. If the copy has kept repairs waiting and has hung again a moment
+// ago, it is not asked, and the answer has its last error.
 func (a *attempt) fetch(ctx context.Context, s *Source, showings [][]store.Showing) answer {
 	began := time.Now()
 	if err := a.silent.skip(s.Name, a.Timeouts.Wait, began); err != nil {
@@ -204,8 +213,11 @@ func (a *attempt) fetch(ctx context.Context, s *Source, showings [][]store.Showi
 	return got
 }
 
-// fetchByNames requests each damage by the oldest layer that shows it, which a copy that lags is most likely to have. A
-// copy that is ahead may have removed that snapshot, so the newest image or snapshot comes second.
+// fetchByNames requests damaged blocks from another copy. A request names a block by a referenced layer that shows it,
+// and showings lists these layers for each damaged object, oldest first.
+//
+// The first request uses the oldest layer, which a copy that lags is most likely to have. A copy that is ahead may have
+// removed that layer's snapshot, so a second request uses the newest image or snapshot.
 func fetchByNames(ctx context.Context, s *Source, showings [][]store.Showing) answer {
 	got := answer{source: s}
 	for _, shown := range showings {
@@ -215,7 +227,7 @@ func fetchByNames(ctx context.Context, s *Source, showings [][]store.Showing) an
 		return got
 	}
 
-	// Ask for the objects that it has not answered for again, under other names.
+	// Some objects may be missing from the reply. Request them again, by other layers.
 	unknown := slices.DeleteFunc(slices.Clone(got.names), func(n store.Showing) bool {
 		return slices.ContainsFunc(got.offers, func(o store.Offer) bool { return answers(o, n) })
 	})
@@ -225,6 +237,7 @@ func fetchByNames(ctx context.Context, s *Source, showings [][]store.Showing) an
 			return slices.ContainsFunc(unknown, func(u store.Showing) bool { return u.Layer == n.Layer && u.Index == n.Index })
 		})
 		if len(rest) < len(shown) {
+			// A layer without a view belongs to no image or snapshot.
 			rest = slices.DeleteFunc(rest, func(n store.Showing) bool { return n.View == store.View{} })
 			slices.Reverse(rest)
 			others = nameOnce(others, rest)
@@ -238,12 +251,14 @@ func fetchByNames(ctx context.Context, s *Source, showings [][]store.Showing) an
 	return got
 }
 
-// takeByVersion takes the blocks that have our version. It reports whether the source is worth asking again, because
-// one of the two copies lags.
+// takeByVersion repairs blocks from another copy's answer where the object has the same version in both copies, which
+// needs no checksum here. It reports whether the other copy is worth asking again, because one of the two copies lags
+// and has not yet done so for too long.
 func (a *attempt) takeByVersion(ctx context.Context, got answer) (again bool) {
 	s := got.source
 	began := time.Now()
-	// A standby that is rebuilt would get its owner's unproven blocks too.
+	// An unproven block has no checksum that confirms it. A standby accepts such blocks from its owner, because it
+	// would also get them if it were rebuilt.
 	trust := store.Trust{Unproven: a.unproven || s.isOwner()}
 	bounded, cancel := a.bound(ctx, s)
 	defer cancel()
@@ -251,6 +266,7 @@ func (a *attempt) takeByVersion(ctx context.Context, got answer) (again bool) {
 		trust.Exact = func() (after, upTo events.Position) { return lineage.ExactVersions(a.history(), theirs) }
 	}
 
+	// If the source is ahead, this copy gets a limited time to reach the source's version.
 	limit := a.Timeouts.Wait
 	if a.lags.exceeds(s.Name, limit, began) {
 		limit = reachTimeout
@@ -275,7 +291,9 @@ func (a *attempt) history() lineage.History {
 	return lineage.History{ID: id, Tags: tags, End: end}
 }
 
-// take passes an answer to the store, and records the repairs. It reports whether the versions differed for some block.
+// take passes the offers in another copy's answer to the store, which repairs the blocks that trust allows it to
+// accept. It records the repairs. lags is true if some block was not taken because its object has different versions in
+// the two copies.
 func (a *attempt) take(ctx context.Context, got answer, trust store.Trust) (lags bool) {
 	for _, offer := range got.offers {
 		i := slices.IndexFunc(got.names, func(n store.Showing) bool { return answers(offer, n) })
@@ -287,7 +305,7 @@ func (a *attempt) take(ctx context.Context, got answer, trust store.Trust) (lags
 			a.outcomes[got.source.Name] = err
 		}
 		if errors.Is(err, store.ErrRepairWrite) {
-			a.left = a.in.Unreadable(a.left) // the store serves the others from memory, and no source would do better
+			a.left = a.in.Unreadable(a.left) // blocks that could not be written are served from memory, so stop asking for them
 			a.Tally.writeFailed(err, time.Now())
 		}
 		name := got.names[i]

@@ -12,9 +12,11 @@ import (
 
 // This file asks the hosts of releases 0.1.0 and 0.2.0, which have no checksums, and answers those of 0.3.0.
 
-// votesForV030 returns the part of an offer that a scrub of release 0.3.0 may count. That release takes each copy's vote
-// for an independent one, so its own copy's unproven blocks could win as good ones. If it could thus overrule a third
-// copy, it gets no vote on unproven blocks, and waits.
+// votesForV030 returns the part of an offer that a scrub of release 0.3.0 may count as a vote on the right content.
+//
+// That release treats each copy's vote as independent, even if one copy was filled from the other. Its own unproven
+// blocks (which no checksum confirms) could thus win the vote and overrule a third copy. Where that can happen, the
+// offer omits its unproven blocks, and the scrub waits.
 func votesForV030(o store.Offer) store.Offer {
 	if !o.Origin.Further && !o.Origin.Inherited {
 		return o
@@ -22,7 +24,9 @@ func votesForV030(o store.Offer) store.Offer {
 	return o.Only(o.Blocks.Except(blocksIn(o, store.BlockUnproven)))
 }
 
-// legacyOffers is [Source.Offers] for an earlier release. That names blocks only by image or snapshot.
+// legacyOffers fetches blocks from a copy of release 0.1.0 or 0.2.0, and returns them as offers. These releases have no
+// checksums, so all blocks count as unproven. They can name blocks only by image or snapshot, so a wanted layer that is
+// neither (and so has no View) is skipped.
 func (s *Source) legacyOffers(ctx context.Context, wanted []store.Showing) (offers []store.Offer, err error) {
 	for _, w := range wanted {
 		if w.View == (store.View{}) {
@@ -45,7 +49,8 @@ func (s *Source) legacyOffers(ctx context.Context, wanted []store.Showing) (offe
 	return offers, nil
 }
 
-// legacyContent fetches blocks of an object, and joins their parts.
+// legacyContent fetches some blocks of an object from a copy of release 0.1.0 or 0.2.0. The reply arrives in several
+// parts, which it joins.
 func (s *Source) legacyContent(ctx context.Context, w store.Showing) (store.ObjectCopy, error) {
 	words := (w.ObjectSize/store.BlockSize + 63) / 64 // an earlier release insists on a bitmap of the whole object
 	object := store.ObjectCopy{Blocks: make([]uint64, words)}

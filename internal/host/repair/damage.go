@@ -62,7 +62,9 @@ func batches(damage []store.Damage, limit int) iter.Seq[[]store.Damage] {
 	}
 }
 
-// nameOnce adds to names each block of some showings, under the first that has it. Names of the same object are merged.
+// nameOnce adds the blocks of one damaged object to names, the list of blocks to request from another copy. Each
+// element of showings is a referenced layer with the damaged blocks that it shows. A block is added only once, under
+// the first layer that shows it. Elements of names for the same layer and object are merged.
 func nameOnce(names, showings []store.Showing) []store.Showing {
 	var named store.BlockSet
 	for _, s := range showings {

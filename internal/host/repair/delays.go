@@ -29,7 +29,9 @@ type delay struct {
 	cause       error
 }
 
-// observe records the outcome of a request that lasted from began to now. A nil cause ends the delay.
+// observe records the outcome of a request to another copy (source) that lasted from began to now. cause says why the
+// request brought nothing, and begins or extends the source's delay, its unbroken series of such requests. A nil cause
+// ends the delay.
 func (d *delays) observe(source string, cause error, began, now time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -47,7 +49,8 @@ func (d *delays) observe(source string, cause error, began, now time.Time) {
 	d.bySource[source] = delay{since: known.since, last: now, took: now.Sub(began), cause: cause}
 }
 
-// exceeds reports whether a source's delay has lasted for limit.
+// exceeds reports whether the requests to another copy (source) have been fruitless for at least limit. A series of
+// fruitless requests is forgotten delayMemory after its last request.
 func (d *delays) exceeds(source string, limit time.Duration, now time.Time) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -56,8 +59,9 @@ func (d *delays) exceeds(source string, limit time.Duration, now time.Time) bool
 	return remembered && known.last.Sub(known.since) >= limit
 }
 
-// skip returns the cause of a delay that has lasted for limit, while it is too early to ask the source again. A source
-// that fails quickly is asked every time.
+// skip returns the last error of another copy (source) if that copy should not be asked now, and otherwise nil. A copy
+// is skipped if the requests to it have been fruitless for at least limit, and then only for restFactor times as long
+// as its last request took. A copy that fails quickly is therefore asked almost every time.
 func (d *delays) skip(source string, limit time.Duration, now time.Time) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -9,8 +9,9 @@ import (
 	"tidemark/internal/store"
 )
 
-// Image reads all of an image and its snapshots, and repairs the damage that it finds. An operator has asked for it, so
-// it also replaces unreadable blocks without a checksum by unproven ones.
+// Image reads all of an image and its snapshots, and repairs the damage that it finds. An operator has asked for this
+// repair, so it accepts more than an automatic repair does: an unreadable block without a checksum may be replaced by
+// another copy's unproven block, which no checksum confirms.
 func (r *Repairer) Image(ctx context.Context, image *store.Image, onProgress func(rpc.Progress)) (api.Repaired, error) {
 	out := api.Repaired{Left: []api.Unreadable{}}
 	read := map[store.LayerID]store.LayerID{} // for each layer, the uppermost in its chain that has been read
@@ -55,6 +56,7 @@ func (r *Repairer) repairObject(ctx context.Context, image *store.Image, s store
 	}
 	offset, length := span(s.Index, s.ObjectSize, bad)
 	damage := r.in.DamagedIn(s.View, offset, length)
+	// True also accepts blocks that no checksum confirms, in place of unreadable blocks that have no checksum.
 	result, err := r.repair(ctx, damage, true)
 	if err != nil {
 		return err

@@ -11,7 +11,8 @@ import (
 // descend from the files of one copy of the parent, so a block that was bad there is bad in all of them. The two have
 // neither layers nor versions in common, so they name a block by its checksum.
 
-// askParent takes the bytes that match our checksums from the copies of the parent, if there is one.
+// askParent repairs the blocks of a cloned directory from the copies of its parent, the directory that it was cloned
+// from. It takes only bytes that match this copy's checksums. It does nothing if the directory is not a clone.
 func (a *attempt) askParent(ctx context.Context) {
 	if a.Others.Parent == nil {
 		return
@@ -31,7 +32,9 @@ func (a *attempt) askParent(ctx context.Context) {
 	}
 }
 
-// soughtBlocks returns our names of the blocks that are left, and the blocks themselves in the same order.
+// soughtBlocks describes the blocks that are still damaged, for a request to the directory that this one was cloned
+// from. names identifies them by this copy's layers and objects. blocks has, in the same order, each block's number in
+// its image and its checksum, by which the other directory can find it.
 func (a *attempt) soughtBlocks() (names []store.Showing, blocks []sought) {
 	for _, d := range a.left {
 		names = nameOnce(names, a.in.ShownBy(d))
@@ -47,8 +50,9 @@ func (a *attempt) soughtBlocks() (names []store.Showing, blocks []sought) {
 	return names, blocks
 }
 
-// find requests blocks from a copy of the parent, and returns those that it has as offers under our names. The offers
-// call them unproven, so that the store takes only bytes that match its checksums.
+// find requests blocks, by their checksums, from a copy of the directory that this one was cloned from. names
+// identifies the same blocks by this copy's layers and objects, and the blocks that are found are returned as offers
+// for those. The offers mark the blocks as unproven, so that the store takes only bytes that match its checksums.
 func (a *attempt) find(ctx context.Context, s *Source, names []store.Showing, blocks []sought) answer {
 	defer s.Close()
 	ctx, cancel := a.bound(ctx, s)

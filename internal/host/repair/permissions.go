@@ -43,7 +43,9 @@ func WatchPermissions(nc *nats.Conn, log *slog.Logger) *Permissions {
 	return p
 }
 
-// guard calls send, which sends requests over the watched connection, unless one was denied a moment ago. p may be nil.
+// guard calls send, which sends requests to this site's NATS, and makes it fail with errNotPermitted if NATS denies a
+// request. For denialMemory after a denial, it returns that error without calling send, because each denial fills the
+// logs of both ends. If p is nil, it only calls send.
 func (p *Permissions) guard(ctx context.Context, send func(context.Context) error) error {
 	if p == nil {
 		return send(ctx)

@@ -88,7 +88,9 @@ func (r *Repairer) Repair(ctx context.Context, damage ...store.Damage) (Result, 
 	return r.repair(ctx, damage, false)
 }
 
-// repair is [Repairer.Repair], one batch at a time. unproven is as in [attempt].
+// repair repairs some known damage from the other copies, one batch at a time. It fails only if ctx ends or the
+// repairer is stopped. If unproven is set, an unreadable block without a checksum may be replaced by a block that no
+// checksum confirms.
 func (r *Repairer) repair(ctx context.Context, damage []store.Damage, unproven bool) (result Result, err error) {
 	for batch := range batches(damage, DataBlocksMax) {
 		for _, a := range r.attemptsFor(r.in.Remaining(batch), unproven) {
@@ -115,7 +117,9 @@ func (r *Repairer) repair(ctx context.Context, damage []store.Damage, unproven b
 	return result, err
 }
 
-// attemptsFor returns the attempts that cover a batch. It starts one for the blocks that no other is working on.
+// attemptsFor returns the running repair attempts that cover a batch of damaged blocks. It starts a new attempt for the
+// blocks that no attempt is working on. If unproven is set, the caller also accepts blocks that no checksum confirms,
+// so it shares only attempts that accept them too.
 func (r *Repairer) attemptsFor(batch []store.Damage, unproven bool) (attempts []*attempt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -147,8 +151,9 @@ func (r *Repairer) attemptsFor(batch []store.Damage, unproven bool) (attempts []
 	return append(attempts, a)
 }
 
-// Read calls read. While that fails on damaged blocks, it has them repaired and calls it again, for at most
-// [Timeouts].Read. read must hold no lock when it returns. r is nil for a copy that is not repaired.
+// Read calls the function read. While read fails on damaged blocks, Read has the blocks repaired and calls read again,
+// for at most [Timeouts].Read. The function must hold no lock when it returns. r is nil for a copy that is not
+// repaired.
 func (r *Repairer) Read(ctx context.Context, read func() error) error {
 	err := read()
 	if err == nil || r == nil {
@@ -177,7 +182,8 @@ func (r *Repairer) Read(ctx context.Context, read func() error) error {
 			return ctx.Err()
 		case result.Left > 0 && len(r.in.Unreadable(damage)) > 0:
 			r.failed.Add(1)
-			// Only the text: a code such as timeout would make a gateway repeat the read forever.
+			// Include only the text of the repair's error. Its code could be a timeout, which would make a gateway repeat the
+			// read forever.
 			return fmt.Errorf("%w; not repaired: %s", err, result.Why.Error())
 		}
 	}
@@ -196,7 +202,7 @@ func (r *Repairer) Run(ctx context.Context) error {
 	var due time.Time // of the next retry
 	for ctx.Err() == nil {
 		var again <-chan time.Time
-		if !r.Store.Consistent() || r.Store.Recovering() { // blocks may only be torn, so wait
+		if !r.Store.Consistent() || r.Store.Recovering() { // a block that looks bad may only be half written, so wait
 			again = wait.After(checkInterval)
 		} else {
 			damage := r.in.Damaged()
@@ -211,7 +217,8 @@ func (r *Repairer) Run(ctx context.Context) error {
 			}
 			changed := count(damage) != count(left) || len(without(damage, left)) > 0
 			if changed {
-				// An idle store takes no checkpoint by itself, and a restart would forget the damage. The applier reports an error.
+				// A checkpoint makes the record of the damage survive a restart, and an idle store takes none by itself. If the
+				// checkpoint fails, the applier reports the error.
 				_, _ = r.Store.Checkpoint(ctx)
 			}
 
@@ -240,8 +247,8 @@ func (r *Repairer) Run(ctx context.Context) error {
 // Damaged reports whether the copy has damage that a repair has failed on.
 func (r *Repairer) Damaged() bool { return r.unrepaired.Load() != nil }
 
-// Describe returns the known damage, without the fields that a [Tally] has. While a hung disk blocks the store,
-// it returns the previous description.
+// Describe returns the copy's known damage, for its status. It leaves out the count of repairs and the state of the
+// disk, which a [Tally] has. While a hung disk blocks the store, it returns the previous description.
 func (r *Repairer) Describe() api.BadBlocks {
 	if !r.in.MayBeDamaged() {
 		r.description.Store(&api.BadBlocks{})

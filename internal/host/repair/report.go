@@ -37,7 +37,9 @@ type Repaired struct {
 	Source         string // as in [Source].Name
 }
 
-// collect adds a repair to those that wait for their events. It merges the repairs of one image from one source.
+// collect adds a repair to the list of repairs that wait to be announced in events, and returns the list. It merges the
+// repairs of one image from one source. Once the list is full, its last element only sums up the blocks of all further
+// repairs.
 func collect(waiting []Repaired, r Repaired) []Repaired {
 	i := slices.IndexFunc(waiting, func(w Repaired) bool { return w.Image == r.Image && w.Source == r.Source })
 	switch {
@@ -61,7 +63,7 @@ func (r Repaired) String() string {
 	if r.Blocks == 1 {
 		blocks = "1 block"
 	}
-	if r.Source == "" {
+	if r.Source == "" { // the sum of the repairs that got no event of their own
 		return blocks + " of further images repaired"
 	}
 	return fmt.Sprintf("%s of %s repaired from %s, within %s at %d",
@@ -120,8 +122,9 @@ func (a *announcer) announce() {
 	a.waiting = nil
 }
 
-// reportUnreadable reports the images that have become unreadable or fully readable again. It returns the images that
-// still have unreadable ranges.
+// reportUnreadable logs and emits an event for each image that has become unreadable in part, or fully readable again.
+// ranges are the currently unreadable ranges, at most rangesMax of them. It returns the names of the images that count
+// as unreadable, which the caller passes as before in the next call.
 func (a *announcer) reportUnreadable(before map[string]bool, ranges []api.Unreadable) (now map[string]bool) {
 	now = map[string]bool{}
 	for _, u := range ranges {

@@ -79,7 +79,9 @@ func Handlers(in *store.Integrity, others Copies, admit func(site string) error)
 	}
 }
 
-// offersHandler returns the handler of [VerifyBlocks] or [VerifyVotes], whichever kind is.
+// offersHandler returns the handler that answers another copy's request for blocks with this copy's offers. kind is
+// [VerifyBlocks] or [VerifyVotes]. If the request asks for it, the owner adds its standbys' blocks in place of its own
+// bad blocks. admit returns an error if the calling site may not ask now.
 func offersHandler(kind api.HostRequest[request, reply], in *store.Integrity, others Copies, admit func(site string) error) rpc.Handler {
 	return kind.Handle(others.Directory, func(ctx context.Context, r request) (reply, error) {
 		if err := admit(r.Site); err != nil {
@@ -101,6 +103,7 @@ func offersHandler(kind api.HostRequest[request, reply], in *store.Integrity, ot
 			}
 			o.Origin.Further = len(others.Site())+len(others.Peers()) > 1 // there are copies besides the caller's and this one
 			if kind == VerifyBlocks {
+				// The caller may be a scrub of release 0.3.0, because later scrubs send VerifyVotes.
 				offers[i] = votesForV030(o)
 			}
 		}
@@ -124,8 +127,9 @@ func ownOffers(ctx context.Context, in *store.Integrity, r request) (offers []st
 	return offers, nil
 }
 
-// standbysOffers returns the good blocks that the standbys have in place of the bad ones in own. It does not wait for
-// this copy's own repair, which may in turn be waiting for the caller.
+// standbysOffers asks this site's standbys for the blocks that are bad in own, the offers of this copy, and returns
+// offers with the good blocks that they have. It serves a peer, which cannot reach the standbys itself. It does not
+// wait for this copy's own repair, which may in turn be waiting for that peer.
 func standbysOffers(ctx context.Context, others Copies, own []store.Offer) (offers []store.Offer) {
 	r := request{Site: others.Self, Depth: store.ReadData}
 	for _, o := range own {
@@ -180,7 +184,8 @@ type findReply struct {
 	Data [][]byte `json:"data"`
 }
 
-// findHandler returns the handler with which a copy serves the clones of its directory.
+// findHandler returns the handler of [VerifyFind], with which a clone of this directory requests blocks by their
+// checksums to repair itself. admit returns an error if the calling site may not ask now.
 func findHandler(in *store.Integrity, others Copies, admit func(site string) error) rpc.Handler {
 	return VerifyFind.Handle(others.Directory, func(_ context.Context, r findRequest) (found findReply, _ error) {
 		if err := admit(r.Site); err != nil {

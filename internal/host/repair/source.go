@@ -152,7 +152,8 @@ func (s *Source) connect(ctx context.Context) (err error) {
 	return noAnswer(err)
 }
 
-// checkNode has the link to a peer look for a better node, if a request got no answer.
+// checkNode makes the link to a peer site look for a better node of that site, if err shows that a request has timed
+// out or found no quorum.
 func (s *Source) checkNode(err error) {
 	if code := fault.CodeOf(err); s.link != nil && (code == fault.Timeout || code == fault.NoQuorum) {
 		s.link.CheckNode(*s.Peer, s.Seat.Directory, link.CheckInterval)
@@ -195,9 +196,10 @@ func (s *Source) Send(ctx context.Context, call api.Call) error {
 	})
 }
 
-// Offers fetches the other copy's account of some blocks: at most [ObjectsMax] objects, and [DataBlocksMax] blocks with
-// [store.ReadData]. It omits the objects of layers that the copy does not have. An earlier release answers only with
-// ReadData, and all its blocks count as unproven.
+// Offers fetches the other copy's offers for some blocks. depth says how much the offers contain. A call may ask for at
+// most [ObjectsMax] objects and, with [store.ReadData], for at most [DataBlocksMax] blocks. The result omits the
+// objects of layers that the copy does not have. A copy of a release without checksums answers only requests for data,
+// and all its blocks count as unproven.
 func (s *Source) Offers(ctx context.Context, depth store.Depth, wanted ...store.Showing) ([]store.Offer, error) {
 	r := request{Site: s.copies.Self, Depth: depth, Standbys: s.Peer != nil && depth == store.ReadData}
 	for _, w := range wanted {
@@ -245,8 +247,9 @@ func (s *Source) History(ctx context.Context, ours lineage.History) (lineage.His
 	return lineage.History{ID: theirs.History, Tags: withCommonTags(theirs.Tags, ours.Tags), End: theirs.End}, nil
 }
 
-// withCommonTags prepends to their tags those of ours that precede the first of them. Without these, only the versions
-// since that tag would count as exact.
+// withCommonTags completes another copy's list of tags, which may begin at a tag that both histories share. It prepends
+// our own tags from before that tag. Without them, only the versions since that tag would be known to mean the same
+// content in both copies.
 func withCommonTags(theirs, ours []events.TagClaimed) []events.TagClaimed {
 	i := slices.IndexFunc(ours, func(t events.TagClaimed) bool { return len(theirs) > 0 && t.Mark.Same(theirs[0].Mark) })
 	return slices.Concat(ours[:max(i, 0)], theirs)

@@ -45,7 +45,9 @@ type storedBlock struct {
 // occasions are the times of a symptom within symptomsWindow, in order.
 type occasions []time.Time
 
-// with returns the occasions after one more, unless that follows the last within interval. It keeps at most limit.
+// with adds now to the times at which a symptom of a failing disk has occurred, and returns the new list. now is not
+// added if it follows the last time by less than interval, so that a burst counts once. The list keeps only the newest
+// limit times, and none that is older than symptomsWindow.
 func (o occasions) with(now time.Time, interval time.Duration, limit int) occasions {
 	o = slices.DeleteFunc(o, func(t time.Time) bool { return now.Sub(t) > symptomsWindow })
 	if len(o) == 0 || now.Sub(o[len(o)-1]) >= interval {
@@ -60,9 +62,12 @@ func (t *Tally) Repaired() uint64 { return t.repaired.Load() }
 // Restored counts blocks as repaired whose files were written again.
 func (t *Tally) Restored(blocks uint64) { t.repaired.Add(blocks) }
 
-// Failing returns why the disk counts as failing, or nil. It does for an hour after repairs could not be written or
-// did not hold, or further blocks could not be read, again and again. Wrong bytes are no symptom, however many there
-// are: if they are repaired, the disk works, and if they have no good copy, another node would do no better.
+// Failing returns why the copy's disk counts as failing, or nil. A disk counts as failing for an hour after one of
+// these symptoms has occurred repeatedly: a repair could not be written, a repaired block was damaged again, or further
+// blocks gave I/O errors.
+//
+// Blocks with wrong bytes are no symptom, however many there are. If they are repaired, the disk works, and if no copy
+// has good bytes, another node would do no better.
 func (t *Tally) Failing(now time.Time) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -91,8 +96,9 @@ func (t *Tally) writeFailed(err error, now time.Time) {
 	}
 }
 
-// readFailed records an I/O error for blocks that were not known to be damaged. It counts even if they stay damaged:
-// another node may serve them, although its blocks are unproven or its release sends none.
+// readFailed records an I/O error on blocks that were not known to be damaged, and marks the disk as failing after
+// ioErrorsMax such errors. The error counts even if no other copy can repair the blocks. Another node may still be able
+// to serve them, although it cannot prove its blocks by checksums, or runs a release that sends no blocks.
 func (t *Tally) readFailed(cause string, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -102,7 +108,8 @@ func (t *Tally) readFailed(cause string, now time.Time) {
 	}
 }
 
-// cured records damage that an attempt has ended.
+// cured records that some damaged blocks were repaired. If one block needs repeatsMax repairs within an hour, the
+// repairs do not hold, and the disk is marked as failing.
 func (t *Tally) cured(damage []store.Damage, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -13,8 +13,9 @@ import (
 
 // This file supports followers of earlier releases.
 
-// errTooOldFor refuses a bad block to a follower up to release 0.2.0, which has no checksums. Such a follower shows the
-// text and tries again. With [fault.NotFound] it would skip the object, and with [fault.Corrupt] drop its copy.
+// errTooOldFor returns the error that refuses a bad block to a follower of release 0.2.0 or earlier, which has no
+// checksums and would take the block for good. The code is [fault.NotReady], so the follower shows the text and tries
+// again. With [fault.NotFound] it would skip the object, and with [fault.Corrupt] it would drop its copy.
 func (s Server) errTooOldFor(bad store.DamagedRange) error {
 	others := slices.Concat(bad.Snapshots, bad.Clones)
 	if bad.RestorePoints > 0 {
@@ -50,7 +51,8 @@ func (v verifier) objects(ctx context.Context, r VerifyDigestsRequest) (any, err
 	return v.digests(ctx, r)
 }
 
-// objectsV020 returns one page of the digests of a single view.
+// objectsV020 returns one page of the digests of the objects of a single image or snapshot, for the verification of a
+// follower of release 0.2.0 or earlier.
 func (v verifier) objectsV020(ctx context.Context, r api.VerifyObjectsRequest) (VerifyObjectsReply, error) {
 	reply := VerifyObjectsReply{Objects: []VerifiedObject{}}
 	release, err := v.admit(ctx, r.Site)
@@ -85,8 +87,8 @@ func (v verifier) objectsV020(ctx context.Context, r api.VerifyObjectsRequest) (
 	}
 }
 
-// digestV020 returns the digests of an object, or an error if it has a bad block. The follower would take that for a
-// difference in its own copy.
+// digestV020 returns the digests of an object for a follower of release 0.2.0 or earlier. It returns an error if the
+// object has a bad block here, because that follower would take the differing digest for a fault in its own copy.
 func (v verifier) digestV020(view store.View, index uint64) (store.ObjectDigest, error) {
 	object, err := v.source.Store.NewDigester().Digest(view, index)
 	if bad := object.Bad.Count(); bad > 0 {

@@ -148,8 +148,12 @@ func (s Server) feed(ctx context.Context, r api.FeedRequest) (api.FeedReply, err
 	return reply, err
 }
 
-// begin serves [SyncBegin]: it registers the follower, and pins the layers if the follower will copy them. A
-// foreign tip or a trimmed mark is no error, but is shown in the reply.
+// begin serves [SyncBegin]: it registers a follower, so that the journal retains the entries that the follower needs.
+// If the follower will copy objects, begin also pins the layers, which keeps them from being merged.
+//
+// Two refusals are shown in the reply, and not as errors. Linked is unset if this history does not contain the end of
+// the follower's history (r.Tip). Disconnected is set if the journal no longer retains the entries after the follower's
+// mark.
 func (s Server) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBeginReply, error) {
 	if err := events.CheckName(r.Follower); err != nil {
 		return SyncBeginReply{}, fault.New(fault.Usage, "client: %w", err)
@@ -172,7 +176,8 @@ func (s Server) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBeginRep
 		return SyncBeginReply{}, fault.New(fault.NotReady, "the copy of %s at site %s is not complete yet", s.Name, s.Site)
 	}
 
-	// The start is at or after this store's commit position, so it is still in the journal when the follower requests it.
+	// An empty follower is registered at this store's commit position. The mark from which it later replays is at or
+	// after that position, so the journal still has it.
 	mark := r.Mark
 	if !resumes {
 		mark, _ = s.Store.Committed()
@@ -197,8 +202,9 @@ func (s Server) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBeginRep
 	return reply, nil
 }
 
-// start sends the metadata of the source's store. An empty follower then copies the objects of the layers listed there,
-// and replays from the mark given there.
+// start serves [api.SyncStart]: it sends the metadata of this copy's store to an empty follower. The follower then
+// copies the objects of the layers that the metadata list, and replays the journal from the mark that they give. r.Hold
+// is the follower's pin, which keeps the layers from being merged meanwhile.
 func (s Server) start(_ context.Context, r api.SyncStartRequest, send func([]byte) error) error {
 	if err := s.Compaction.Renew(r.Hold); err != nil {
 		return err
@@ -230,7 +236,8 @@ func (s Server) check(_ context.Context, r api.SyncCheckRequest) (api.SyncCheckR
 	return reply, nil
 }
 
-// objects serves [api.SyncObjects] with one page of a layer's objects.
+// objects serves [api.SyncObjects] with one page of the list of a layer's objects, for a follower that copies the
+// layer. It also renews r.Hold, the follower's pin that keeps the layers from being merged.
 func (s Server) objects(_ context.Context, r api.SyncObjectsRequest) (api.SyncObjectsReply, error) {
 	if err := s.Compaction.Renew(r.Hold); err != nil {
 		return api.SyncObjectsReply{}, err
@@ -283,7 +290,8 @@ type objectSender struct {
 	impatientUntil atomic.Int64
 }
 
-// send serves [api.SyncObject]: it reads one object, and sends it without the blocks that the follower has.
+// send serves [api.SyncObject]: it reads one object, and sends it without the blocks that the follower already has. It
+// also renews r.Hold, the follower's pin that keeps the layers from being merged.
 func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send func([]byte) error) error {
 	select {
 	case s.slots <- struct{}{}:
@@ -322,8 +330,9 @@ func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send f
 	})
 }
 
-// read reads an object for a follower, after an attempt to repair its bad blocks. Those that stay bad are sent marked as
-// bad. A follower of an earlier release would take them for good, so it is refused if any image shows them.
+// read reads an object for a follower, and first tries to repair its bad blocks. Blocks that stay bad are marked as bad
+// in the result. A follower of an earlier release (r.States is unset) would take such blocks for good, so it gets an
+// error instead if an image, a snapshot or the like still shows them.
 func (s *objectSender) read(ctx context.Context, r api.SyncObjectRequest, buf []byte) (store.ObjectCopy, error) {
 	st := s.source.Store
 	layer := store.LayerID(r.Layer)
@@ -346,11 +355,15 @@ func (s *objectSender) read(ctx context.Context, r api.SyncObjectRequest, buf []
 	if shown := st.Integrity().Describe(stillBad, 1); len(shown) > 0 {
 		return object, s.source.errTooOldFor(shown[0])
 	}
-	object.ClearBad() // nothing shows the blocks here, and the follower is not complete until nothing shows them there either
+	// Nothing shows the bad blocks here, so they can be sent unmarked. The follower's copy is not complete until it
+	// has reached a state in which nothing shows them there either.
+	object.ClearBad()
 	return object, nil
 }
 
-// repair is [host.Catalog.TryRepair], with no wait while the source is impatient.
+// repair tries to repair the bad blocks of an object that a follower has requested. cured is true if some blocks are no
+// longer bad, so that another read is worthwhile. After a repair has timed out, it waits for no repair for a while
+// (impatience), because an unreachable copy would otherwise delay every damaged object.
 func (s *objectSender) repair(ctx context.Context, suspect store.Damage) (cured bool) {
 	limit := host.RepairWait
 	if time.Now().UnixNano() < s.impatientUntil.Load() {
@@ -424,7 +437,8 @@ func DecodeBitmap(b []byte) []uint64 {
 	return words
 }
 
-// checkRevision rejects a follower that is too old for the directory's entries, and would treat them as damage.
+// checkRevision returns an error if a follower is too old for the directory's entries, which it would treat as damage.
+// reads is the newest revision of the entry format that the follower understands.
 func (s Server) checkRevision(reads events.Revision) error {
 	if reads < events.RevisionJobs && host.UsesJobEntries(s.Store) {
 		return fault.New(fault.NotReady, "%s keeps a history or has a job, which this site's version of Tidemark does not understand: update it", s.Name)
@@ -446,7 +460,9 @@ func (s Server) checkRevision(reads events.Revision) error {
 	return nil
 }
 
-// history serves [api.HistoryRead].
+// history serves [api.HistoryRead] with the newest page of the requested tags of this copy's history. If r.Changed is
+// set, the reply also says what uses the directory here, and what was written after r.Since, for the description of a
+// split brain.
 func (s Server) history(ctx context.Context, r api.HistoryRequest) (api.History, error) {
 	if err := s.Followers.Admit(s.Name.Pool, r.Site); err != nil {
 		return api.History{}, err
@@ -510,8 +526,9 @@ func containsTip(h lineage.History, tip api.Tip) bool {
 	return h.Covers(lineage.History{ID: tip.History, Tags: []events.TagClaimed{tip.Claim}, End: tip.End})
 }
 
-// ComparisonHandlers returns the handlers with which every copy, also a standby, serves the repairs and comparisons of
-// the others. complete is as in [Server].
+// ComparisonHandlers returns the handlers with which every copy, including a standby, answers the requests that other
+// copies send to repair or compare their blocks. complete reports whether the copy's content matches its versions,
+// which after a crash is true only once it has replayed its journal.
 func ComparisonHandlers(c *host.Copy, complete func() bool) []rpc.Handler {
 	d, s := c.Dir, c.Dir.Service
 	admit := func(site string) error {

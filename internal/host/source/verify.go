@@ -111,7 +111,9 @@ type verifyRun struct {
 	expiry   *time.Timer
 }
 
-// digester returns the digester of an admitted site's verification. It replaces that of the site's previous one.
+// digester returns the digester for a site's verification with the given name. All requests of one verification share
+// the digester, so that each stored block is read only once. A site has one digester at a time, which is dropped after
+// runIdleTimeout without a request. The caller must have admitted the site.
 func (rs *verifyRuns) digester(site, name string) *store.Digester {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -166,6 +168,8 @@ func (v verifier) interrupted(ctx context.Context) error {
 	return ctx.Err()
 }
 
+// outline serves [api.VerifyOutline]: it sends the store's [store.Store.Outline] to a follower that verifies its copy,
+// as JSON and in parts.
 func (v verifier) outline(ctx context.Context, r api.VerifyOutlineRequest, send func([]byte) error) error {
 	release, err := v.admit(ctx, r.Site)
 	if err != nil {
@@ -183,7 +187,8 @@ func (v verifier) outline(ctx context.Context, r api.VerifyOutlineRequest, send 
 	return sendParts(api.SyncObjectRequest{}, store.ObjectCopy{Data: data}, send)
 }
 
-// digests returns one page of the digests of the requested views. It skips quarantined images, and says so in the reply.
+// digests returns one page of the digests of the objects of the requested views (images and snapshots), for a follower
+// that verifies its copy. It skips quarantined images, and names them in the reply.
 func (v verifier) digests(ctx context.Context, r VerifyDigestsRequest) (VerifyDigestsReply, error) {
 	reply := VerifyDigestsReply{Objects: []VerifiedObject{}, Quarantined: map[events.ImageID]string{}}
 	release, err := v.admit(ctx, r.Site)
@@ -223,7 +228,8 @@ func (v verifier) digests(ctx context.Context, r VerifyDigestsRequest) (VerifyDi
 	return reply, nil
 }
 
-// object returns the digests of one object's blocks. Without a run, a bad block is an error, as in release 0.2.0.
+// object returns the digests of one object's blocks, for a follower that verifies its copy. r.Run names the
+// verification. A request without that name is answered as in release 0.2.0, where a bad block is an error.
 func (v verifier) object(ctx context.Context, r api.VerifyDigestRequest) (store.ObjectDigest, error) {
 	release, err := v.admit(ctx, r.Site)
 	if err != nil {
@@ -242,11 +248,13 @@ func (v verifier) object(ctx context.Context, r api.VerifyDigestRequest) (store.
 	return object, codeNotFound(err)
 }
 
-// takeOffer serves [VerifyRepair]. A peer must not be able to change a block that can be read, so the request is
-// only a hint. The blocks are checked here, and only bad ones are repaired: first like any damage, from the copies that
-// this site can reach. It cannot reach a peer that only receives, so the offer serves for the rest, but only with bytes
-// that this copy can recognise: see [store.Trust]. That stops accidents. It does not stop a hostile peer from choosing
-// the content of a bad block, because a checksum can be forged.
+// takeOffer serves [VerifyRepair], with which a follower reports that blocks of this copy are bad, and offers its own.
+//
+// A peer must not be able to change a block that can be read, so the request is only a hint. The blocks are checked
+// here, and only bad blocks are repaired. They are first repaired like any damage, from the copies that this site can
+// reach. This site cannot reach a peer that only receives, so the offer is used for the remaining blocks, but only
+// where this copy can recognise the bytes (see [store.Trust]). That check stops accidents. It does not stop a hostile
+// peer from choosing the content of a bad block, because a checksum can be forged.
 func (v verifier) takeOffer(ctx context.Context, r VerifyRepairRequest) (api.Nothing, error) {
 	release, err := v.admit(ctx, r.Site)
 	if err != nil {
@@ -273,7 +281,7 @@ func (v verifier) takeOffer(ctx context.Context, r VerifyRepairRequest) (api.Not
 
 	waiting, cancel := context.WithTimeout(ctx, ownRepairTimeout)
 	defer cancel()
-	_, _ = v.source.Repairs.Repair(waiting, damage...) // the offer is for what this leaves
+	_, _ = v.source.Repairs.Repair(waiting, damage...) // the offer is used for the blocks that stay bad
 	// The follower has seen the blocks bad at a version that it has reached, so its bytes are not out of date.
 	repaired, err := in.Repair(waiting, store.Trust{Exact: AllVersions(st), LastResort: true, Guarded: true}, *offer)
 	layers := in.Layers()
@@ -306,6 +314,8 @@ func RepairedBy(l store.ReferencedLayer, offer *store.Offer, done store.Repaired
 	}
 }
 
+// content serves [api.VerifyContent]: it sends another copy the requested blocks of one object of an image or a
+// snapshot.
 func (v verifier) content(ctx context.Context, r api.VerifyContentRequest, send func([]byte) error) error {
 	release, err := v.admit(ctx, r.Site)
 	if err != nil {
