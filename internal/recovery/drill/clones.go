@@ -21,7 +21,8 @@ func nameOfDirectory(d api.Directory) events.DirectoryName {
 	return events.DirectoryName{Pool: d.Pool, Path: d.Path}
 }
 
-// find lists the plan's guests. A directory counts as one unless it is known not to be.
+// find fills r.guests with the guests that the drill must try. Each directory in the plan's scope counts as a guest,
+// unless it is known to have none. r.found is the result of the plan's check, which has run before.
 func (r *run) find(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, r.Site.Timeout)
 	defer cancel()
@@ -58,7 +59,9 @@ func (r *run) find(ctx context.Context) error {
 	return nil
 }
 
-// leaveOff drops the guests that a fail-over would not start. One that could not move still fails the drill.
+// leaveOff keeps the drill from booting the guests that a fail-over would not start: those that the plan keeps off, and
+// those of which the check has found only disks. If the check has found a problem with such a guest, the guest stays in
+// the report and fails the drill.
 func (r *run) leaveOff() {
 	for _, g := range r.remaining() {
 		name := g.source.Name
@@ -66,7 +69,7 @@ func (r *run) leaveOff() {
 		case len(g.Problems) > 0:
 			g.excluded = r.plan.KeepsOff(name)
 		case slices.Contains(r.found.OnlyDisks, name):
-			delete(r.guests, name) // the report has that warning of the check
+			delete(r.guests, name) // the report already has the check's warning about it
 		case r.plan.KeepsOff(name):
 			delete(r.guests, name)
 			r.report.Notes = append(r.report.Notes, name+" was checked, but not booted: "+plan.KeptOff)
@@ -74,7 +77,9 @@ func (r *run) leaveOff() {
 	}
 }
 
-// inspect looks at a directory as it is now. It returns a reason if the directory has no guest to try.
+// inspect reads the current guest record of a directory, before the directory is cloned. It returns a reason if the
+// directory has no guest to try, and otherwise "". If the record cannot be read, the guest is excluded from the further
+// steps and fails the drill.
 func (r *run) inspect(ctx context.Context, g *candidate) (exemption string) {
 	ctx, cancel := context.WithTimeout(ctx, r.Site.Timeout)
 	defer cancel()
@@ -84,7 +89,7 @@ func (r *run) inspect(ctx context.Context, g *candidate) (exemption string) {
 	}
 	stored, err := r.Site.Read(ctx, nameOfDirectory(g.source))
 	switch {
-	case len(g.Problems) > 0: // what a stale replica lacks proves nothing
+	case len(g.Problems) > 0: // the replica may be stale, so it cannot prove that there is no guest
 	case err == nil && stored.Phase == record.Released:
 		return "its guest was released"
 	case fault.CodeOf(err) == fault.NotFound && r.plan.IsVolume(nameOfDirectory(g.source)):
@@ -97,7 +102,7 @@ func (r *run) inspect(ctx context.Context, g *candidate) (exemption string) {
 	if fault.CodeOf(err) == fault.NotFound {
 		err = plan.ErrNoDefinition
 	}
-	if r.Moment == "" { // an earlier record may be sound
+	if r.Moment == "" { // a drill of an earlier moment uses an earlier record, which may be sound
 		g.exclude(err)
 	}
 	return ""
@@ -113,7 +118,8 @@ func (r *run) remaining() (guests []*candidate) {
 	return guests
 }
 
-// cloneAll clones every guest before the first one starts, so that their moments are close together.
+// cloneAll clones the directories of all guests before the first guest starts, so that the clones show nearly the same
+// point in time. A guest whose clone fails is excluded from the further steps.
 func (r *run) cloneAll(ctx context.Context) {
 	var all errgroup.Group
 	all.SetLimit(clonesMax)

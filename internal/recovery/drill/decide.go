@@ -42,7 +42,9 @@ func (g *candidate) problem(format string, args ...any) {
 
 func (g *candidate) note(text string) { g.Notes = appendNew(g.Notes, text) }
 
-// assessRecord fails a guest that lacks a disk, and returns an error for one that cannot be started.
+// assessRecord checks the guest's record, as the clone has it, and parses the guest's definition. It returns an error
+// if the guest cannot be started. A disk that the record lacks is noted as a problem, which fails the drill but does
+// not prevent the start.
 func (g *candidate) assessRecord(stored record.Record) (err error) {
 	if stored.Phase != record.Protected {
 		return fmt.Errorf("its disks may lack writes, because its state is %q and not %q", stored.Phase, record.Protected)
@@ -60,12 +62,13 @@ func (g *candidate) assessRecord(stored record.Record) (err error) {
 	if len(missing) > 0 {
 		g.problem("%s", plan.LacksDisks(strings.Join(missing, ", ")))
 	}
+	// Note whether the real guest uses its disks as mapped block devices.
 	g.mapped = strings.Contains(stored.Definition, "dev='"+device.LinksDefault+"/")
 	return nil
 }
 
-// chooseCheck returns the guest's check. If no check could show that the guest has booted, that fails the drill, but the
-// guest is started all the same.
+// chooseCheck returns the check that shows whether the guest has booted in the drill. If no check could show that, it
+// records a problem, which fails the drill, but the guest is started all the same.
 func (g *candidate) chooseCheck(p *plan.Plan) plan.Check {
 	c, err := p.DrillCheck(g.source.Name, g.definition)
 	if err != nil {
@@ -74,7 +77,9 @@ func (g *candidate) chooseCheck(p *plan.Plan) plan.Check {
 	return c
 }
 
-// placeTogether prefers one hypervisor for all guests, because an isolated network does not span two.
+// placeTogether assigns a hypervisor to each guest, and returns the placements by guest name. free is the free memory
+// of each hypervisor. It prefers one hypervisor for all guests, because the drill's isolated network does not span two
+// hypervisors. If no single hypervisor fits, it spreads the guests as a fail-over does.
 func placeTogether(demands []plan.Demand, free []uint64) map[string]plan.Placement {
 	for host, left := range free {
 		placed := map[string]plan.Placement{}
@@ -98,8 +103,10 @@ type misfit struct {
 	left uint64 // beside the guests that are placed there
 }
 
-// placeFitting places as many guests as fit into the free memory. Unlike a fail-over, a drill is no reason to risk a
-// host's real guests. A guest that stays off takes no memory from the others.
+// placeFitting assigns hypervisors to as many guests as fit into free, the free memory of each hypervisor. It returns
+// the placements by guest name, and the guests that do not fit. A fail-over may overcommit a hypervisor, but a drill
+// must not put the real guests there at risk. A guest that does not fit stays off, and takes no memory from the other
+// guests.
 func placeFitting(demands []plan.Demand, free []uint64) (placed map[string]plan.Placement, misfits []misfit) {
 	if all := placeTogether(demands, free); fits(all) {
 		return all, nil

@@ -15,7 +15,8 @@ import (
 	"tidemark/internal/recovery/plan"
 )
 
-// check runs the plan's check. Its problems fail the drill, but do not end it.
+// check runs the plan's check, as `plan check` does, and stores the findings in r.found. The problems that it finds
+// fail the drill later, but the drill goes on, so they are not returned as an error.
 func (r *run) check(ctx context.Context) (err error) {
 	_ = r.Log.Do("check the plan", "", func() error { // this error is only for the step
 		r.found, err = r.plan.AssessInDrill(ctx, r.Site)
@@ -27,7 +28,8 @@ func (r *run) check(ctx context.Context) (err error) {
 	return err
 }
 
-// newCandidate gives a guest what the check has found about it.
+// newCandidate returns a guest for the drill to try, given its directory. The guest starts out with the problems and
+// warnings that the plan's check has found about it.
 func newCandidate(source api.Directory, found plan.Readiness) *candidate {
 	g := &candidate{source: source, Guest: Guest{Result: plan.Result{Guest: source.Name, State: plan.NotStarted}}}
 	for _, problem := range found.Problems {
@@ -45,8 +47,8 @@ func newCandidate(source api.Directory, found plan.Readiness) *candidate {
 	return g
 }
 
-// reportOtherFindings reports the findings of the check that no candidate carries: general ones, and those about
-// directories that are not part of the drill.
+// reportOtherFindings adds to the report the findings of the plan's check that belong to none of the drill's guests.
+// These are the general findings, and the findings about directories that are not part of the drill.
 func (r *run) reportOtherFindings() {
 	others := func(all failover.Remarks) (texts []string) {
 		for _, remark := range all {
@@ -77,7 +79,9 @@ func inFull(r failover.Remark) string {
 	return strings.Join(r.Names, ", ") + ": " + withCommands(r)
 }
 
-// assessStart takes over what the start of the copy has said. Only a start shows that libvirt does call the hook.
+// assessStart records the result of starting the guest's copy at the hypervisor with the given URI. Warnings become
+// notes, except that a missing libvirt hook fails the drill. The hook keeps a guest from running twice, and only a real
+// start shows whether libvirt calls it.
 func (g *candidate) assessStart(started guest.Started, uri string) {
 	g.domain = started.Domain
 	g.Omitted = appendNew(g.Omitted, started.Omitted...)
@@ -90,12 +94,15 @@ func (g *candidate) assessStart(started guest.Started, uri string) {
 	}
 }
 
-// withRealNames words a message about the copy as the check does. The copy is gone when the operator reads it.
+// withRealNames replaces the names of the drill's domain and clone in a message with those of the real guest and its
+// directory. The drill's copy is gone when the operator reads the message, and the plan's check uses the real names
+// too.
 func (g *candidate) withRealNames(text, domain string) string {
 	return strings.NewReplacer(domain, g.definition.Name, g.clone.String(), g.source.Name).Replace(text)
 }
 
-// ofOriginal is [candidate.withRealNames] for an error, which may be nil.
+// ofOriginal rewrites an error about the drill's copy of a guest, so that it names the real guest and its directory.
+// domain is the name of the copy's domain. It returns nil if err is nil.
 func (g *candidate) ofOriginal(err error, domain string) error {
 	if err == nil {
 		return nil

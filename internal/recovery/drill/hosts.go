@@ -26,7 +26,8 @@ type host struct {
 	networks map[string]isolatedNetwork // by the stored network
 }
 
-// connect connects to the site's hypervisors. It keeps those that answer, and returns the errors of the others.
+// connect connects to the site's hypervisors. It adds the hypervisors that answer to r.hosts, and returns the errors of
+// the others.
 func (r *run) connect(ctx context.Context) (failures error) {
 	site := r.plan.At(r.site.Name)
 	for _, uri := range site.Hypervisors {
@@ -49,7 +50,8 @@ func (r *run) disconnect() {
 	}
 }
 
-// place gives each guest a hypervisor, and makes the networks there.
+// place assigns a hypervisor to each guest, and excludes the guests that no hypervisor can run. At each hypervisor, it
+// then creates an isolated network in place of each real network that its guests use.
 func (r *run) place(ctx context.Context) (err error) {
 	free := make([]uint64, len(r.hosts))
 	for i, h := range r.hosts {
@@ -75,6 +77,7 @@ func (r *run) place(ctx context.Context) (err error) {
 		h := r.hosts[placed.Host]
 		g.host = h
 		for _, card := range g.definition.Interfaces {
+			// A network is isolated unless the plan maps it to a network for drills.
 			if stored := card.Network.Name; r.plan.Drill.Networks[stored] == "" {
 				h.macs[stored] = append(h.macs[stored], card.MAC)
 			}
@@ -94,7 +97,8 @@ func (r *run) place(ctx context.Context) (err error) {
 	return nil
 }
 
-// demand finds the hypervisors that could run a guest, and excludes it if there are none.
+// demand returns what a guest needs for its placement: its memory, and the hypervisors at which a dry run of its start
+// succeeds. If there is no such hypervisor, the guest is excluded from the rest of the drill.
 func (r *run) demand(ctx context.Context, g *candidate) plan.Demand {
 	d := plan.Demand{Guest: g.source.Name, Memory: g.definition.Memory}
 	var refusals error
@@ -114,8 +118,9 @@ func (r *run) demand(ctx context.Context, g *candidate) plan.Demand {
 	return d
 }
 
-// startOptions maps every network of the guest, so that none falls back on the real one. The MAC addresses stay, because
-// guests find their network settings by them.
+// startOptions returns the options for starting the drill's copy of a guest at a hypervisor. Every network of the guest
+// is mapped to an isolated network, or to the network that the plan names for drills, so that no interface falls back
+// on the real network. The MAC addresses stay, because guests find their network settings by them.
 func (r *run) startOptions(g *candidate, h *host) guest.StartOptions {
 	id := r.owner.newUUID()
 	o := guest.StartOptions{
@@ -126,13 +131,14 @@ func (r *run) startOptions(g *candidate, h *host) guest.StartOptions {
 		stored := card.Network.Name
 		o.Networks[stored] = h.networks[stored].attachment()
 		if name := r.plan.Drill.Networks[stored]; name != "" {
-			o.Networks[stored] = definition.Network{Name: name, Plain: true} // a stored VLAN would lead back to production
+			o.Networks[stored] = definition.Network{Name: name, Plain: true} // Plain drops the VLAN, which leads to production
 		}
 	}
 	return o
 }
 
-// start starts a guest's copy at its hypervisor. An interrupt does not cancel that; see [host].
+// start starts the drill's copy of a guest at its hypervisor. An interrupt does not cancel the start, because libvirt
+// cannot cancel a call, and the domain could otherwise appear after the drill has cleaned up.
 func (r *run) start(ctx context.Context, name string) (plan.Machine, error) {
 	g := r.guests[name]
 	o := r.startOptions(g, g.host)
@@ -158,7 +164,9 @@ type probe struct {
 	connected bool
 }
 
-// DialContext implements [plan.Dialer].
+// DialContext implements [plan.Dialer]. It connects to a port of the drill's copy of a guest. An address outside the
+// drill's isolated networks is refused, because the real guest could answer there. The exception is a guest that the
+// plan connects to a real network in drills.
 func (p probe) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	to, err := netip.ParseAddrPort(address)
 	for _, n := range p.networks {
@@ -172,7 +180,8 @@ func (p probe) DialContext(ctx context.Context, network, address string) (net.Co
 	return new(net.Dialer).DialContext(ctx, network, address)
 }
 
-// photograph takes a screenshot. That of a guest which has not come up often shows why.
+// photograph takes a screenshot of a guest that has passed or failed its check, for the report. If the guest has not
+// come up, the screenshot often shows why.
 func (r *run) photograph(ctx context.Context, checked plan.Result) {
 	g := r.guests[checked.Guest]
 	if !g.definition.Screen {
@@ -191,7 +200,8 @@ func (r *run) photograph(ctx context.Context, checked plan.Result) {
 	}
 }
 
-// removeAllOf removes an owner's domains, and only then what isolates them.
+// removeAllOf removes from the hypervisor everything that the drills of one plan (the owner) have created. It removes
+// the domains first. The networks and filters that isolate them are removed only if all the domains are gone.
 func (h *host) removeAllOf(ctx context.Context, o owner) error {
 	ctx, cancel := context.WithTimeout(ctx, removalTimeout)
 	defer cancel()

@@ -18,6 +18,7 @@ import (
 // later run recognizes those things without a list that a kill could lose, and never takes a namesake for one.
 type owner [10]byte
 
+// ownerOf returns the prefix of the UUIDs of everything that the drills of a plan at a site create at a hypervisor.
 func ownerOf(siteID, plan string) owner {
 	sum := sha256.Sum256(fmt.Appendf(nil, "tidemark drill %q %q", siteID, plan))
 	sum[6] = sum[6]&0x0f | 0x80 // version 8, the one for custom UUIDs
@@ -41,8 +42,9 @@ func nameOf(id uuid.UUID, original string) string {
 	return fmt.Sprintf("drill-%.40s-%x", original, id[13:])
 }
 
-// lock keeps a second drill on this machine from taking the first one's guests for leftovers. An abstract socket needs
-// no folder that all users share, and ends with its process.
+// lock takes the lock that allows only one drill of a plan at a time on this machine. A drill begins by removing what
+// earlier drills have left, so a second drill would remove the guests of the first. The lock is an abstract socket,
+// which needs no folder that all users share, and is released when its process ends.
 func (o owner) lock() (io.Closer, error) {
 	socket, err := net.ListenPacket("unixgram", fmt.Sprintf("@tidemark-drill-%x", o))
 	if errors.Is(err, syscall.EADDRINUSE) {

@@ -9,7 +9,8 @@ import (
 	"tidemark/internal/recovery/plan"
 )
 
-// OfMove describes a real fail-over or fail-back for the page of a drill. failure is that of the move.
+// OfMove converts the report of a real fail-over or fail-back to the report of a drill, so that it can be shown as the
+// same HTML page. failure is the error with which the move has ended, or nil.
 func OfMove(cfg plan.Config, moved plan.Report, failure error) Report {
 	p := cfg.Plan
 	r := Report{
@@ -35,7 +36,7 @@ func OfMove(cfg plan.Config, moved plan.Report, failure error) Report {
 		r.Notes = append(r.Notes, "an earlier command began this recovery, so its time is not known")
 	}
 	r.conclude(moved.OutageBegan)
-	if failure != nil && !errors.Is(failure, plan.ErrNotUp) { // each guest has its own failure
+	if failure != nil && !errors.Is(failure, plan.ErrNotUp) { // ErrNotUp only sums up failures that the guests already show
 		r.fail(failure)
 	}
 	return r

@@ -58,7 +58,9 @@ func (n isolatedNetwork) xml() string {
 		n.name(), n.id, n.id[12:], n.address(1), n.address(2), n.address(254))
 }
 
-// filterXML lists what a guest may send. The host receives broadcasts too, so only those that a network needs pass.
+// filterXML returns libvirt's definition of the filter that limits what a guest in the isolated network may send:
+// address resolution, DHCP, replies to port checks, and frames to the drill's other guests. The hypervisor receives
+// broadcasts too, so only the broadcasts that a network needs may pass.
 func (n isolatedNetwork) filterXML() string {
 	allowed := []string{
 		`<mac protocolid='arp'/>`,
@@ -72,7 +74,8 @@ func (n isolatedNetwork) filterXML() string {
 		if err != nil || len(mac) != 6 {
 			continue
 		}
-		// A stored address is not trusted. libvirt gives the host's end of an interface one that begins with fe or fa.
+		// A MAC address from a guest's stored definition is not trusted, because it could lead to the hypervisor. libvirt
+		// gives the hypervisor's end of an interface an address that begins with fe or fa.
 		isMulticast := mac[0]&1 != 0
 		mayBeHost := mac[0] == 0xfe || n.isTapOf(mac)
 		if !isMulticast && !mayBeHost {
@@ -88,7 +91,8 @@ func (n isolatedNetwork) filterXML() string {
 		n.name(), n.id, rules.String())
 }
 
-// isTapOf reports whether mac is the host's end of an interface whose own address begins with fe.
+// isTapOf reports whether mac may be the address of the hypervisor's end (the tap device) of a guest's interface.
+// libvirt begins that address with fa, instead of the usual fe, if the guest's own address begins with fe.
 func (n isolatedNetwork) isTapOf(mac net.HardwareAddr) bool {
 	return mac[0] == 0xfa && slices.ContainsFunc(n.macs, func(other string) bool { return strings.HasPrefix(strings.ToLower(other), "fe") })
 }
@@ -111,7 +115,8 @@ func createNetwork(ctx context.Context, conn *hypervisor.Conn, o owner, macs []s
 	return n, nil
 }
 
-// dial connects to a guest from the bridge's own address, which only its hypervisor has.
+// dial connects to a guest in the isolated network. It connects from the bridge's own address, so it works only on the
+// hypervisor itself. It uses the first free port of those that the network's filter allows guests to answer.
 func (n isolatedNetwork) dial(ctx context.Context, to netip.AddrPort) (conn net.Conn, err error) {
 	for port := uint16(checkPortFirst); port <= checkPortLast; port++ {
 		dialer := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(n.address(1), port))}

@@ -13,8 +13,8 @@ import (
 //go:embed page.html
 var pageText string
 
-// HTML returns the report as one page that loads nothing else. complete gets each message, to make its commands fit for
-// pasting.
+// HTML returns the report as one page that loads nothing else. Each message is passed through complete, which makes the
+// commands in the message ready to paste.
 func (r Report) HTML(complete func(string) string) ([]byte, error) {
 	page, err := template.New("report").Funcs(template.FuncMap{
 		"date":  func(t time.Time) string { return t.UTC().Format(time.DateTime + " UTC") },
@@ -38,7 +38,8 @@ func (r Report) HTML(complete func(string) string) ([]byte, error) {
 	return text.Bytes(), err
 }
 
-// splitAtCommands returns the parts of a message, of which every second was in backquotes.
+// splitAtCommands splits a message at its backquotes, so that the parts at odd indexes are the quoted commands. A
+// message with an unmatched backquote is returned as one part.
 func splitAtCommands(text string) []string {
 	if parts := strings.Split(text, "`"); len(parts)%2 == 1 {
 		return parts

@@ -89,7 +89,7 @@ func (g Guest) Summary() string {
 	return strings.Join(g.Reasons(), "; ")
 }
 
-// Reasons says why the guest has not passed, and each thing once.
+// Reasons returns the reasons why the guest has not passed, without repetitions.
 func (g Guest) Reasons() (all []string) {
 	if !g.State.OK() {
 		all = []string{g.Detail}
@@ -97,8 +97,8 @@ func (g Guest) Reasons() (all []string) {
 	return appendNew(all, g.Problems...)
 }
 
-// appendNew appends the texts that say something new. If one text repeats another, as its cause or as one of its lines,
-// only the longer one is kept.
+// appendNew appends to all each text that says something new. One text repeats another if it contains the other as a
+// whole line, or as the cause at the end of a line. Of two such texts, only the longer is kept.
 func appendNew(all []string, texts ...string) []string {
 	for _, text := range texts {
 		if !slices.ContainsFunc(all, func(known string) bool { return repeats(known, text) }) {
@@ -134,7 +134,8 @@ func (r Report) OtherProblems() []string {
 // GuestsPassed counts the guests that have passed.
 func (r Report) GuestsPassed() int { return lists.Count(r.Guests, Guest.Passed) }
 
-// Caveat qualifies [Report.GuestsPassed] if some of them had no check, and is otherwise empty.
+// Caveat returns a remark to show after the number of guests that have passed, if some of these guests were only
+// started and had no check. Otherwise, it returns "".
 func (r Report) Caveat() string {
 	if n := lists.Count(r.Guests, func(g Guest) bool { return g.Passed() && g.State == plan.Running }); n > 0 {
 		return fmt.Sprintf(" (%d without a check: started, but not shown to have booted)", n)
@@ -142,7 +143,8 @@ func (r Report) Caveat() string {
 	return ""
 }
 
-// waiveDataAge drops the target for data that is old on purpose.
+// waiveDataAge removes the plan's target for the age of the data from the report, and notes that. It is called if the
+// operator has chosen an earlier moment, so that the data is old on purpose.
 func (r *Report) waiveDataAge() {
 	if target := r.DataAge.TargetSeconds; target > 0 {
 		r.Notes = append(r.Notes, "the plan's target of "+quantity.Seconds(target)+" for the data age does not apply to a chosen moment")
@@ -150,7 +152,8 @@ func (r *Report) waiveDataAge() {
 	r.DataAge.TargetSeconds = 0
 }
 
-// conclude takes the measures and decides whether the drill has passed. The recovery began at from, unless that is zero.
+// conclude collects the guests' failures, computes the age of the data and the recovery time, and decides whether the
+// drill has passed. from is when the recovery began, or zero if that is not known.
 func (r *Report) conclude(from time.Time) {
 	var oldest, slowest float64
 	var failures failover.Remarks
@@ -179,9 +182,9 @@ func (r *Report) conclude(from time.Time) {
 		r.Problems = append(r.Problems, fmt.Sprintf("the guests took %s to come up, and the target is %s",
 			quantity.Seconds(slowest), quantity.Seconds(r.Recovery.TargetSeconds)))
 	} else if slices.ContainsFunc(r.Guests, func(g Guest) bool { return g.State != plan.Up && g.State != plan.Off }) {
-		r.Recovery.Seconds = nil // without a check, a target can be missed, but not met
+		r.Recovery.Seconds = nil // some guest was not shown to have booted, so the true time is unknown
 	}
-	if r.DataAge.Missed() && len(r.Problems) == 0 { // a replica has aged since it was inspected
+	if r.DataAge.Missed() && len(r.Problems) == 0 { // a replica has become stale since the plan's check
 		r.Problems = append(r.Problems, fmt.Sprintf("the data was %s old, and the target is %s",
 			quantity.Seconds(oldest), quantity.Seconds(r.DataAge.TargetSeconds)))
 	}
@@ -208,7 +211,7 @@ func (r Report) Failure() string {
 	return strings.Join(r.Problems, "")
 }
 
-// result is what the site keeps.
+// result returns the summary of the drill that the site records.
 func (r Report) result() events.DrillResult {
 	result := events.DrillResult{Passed: r.Passed, Guests: len(r.Guests), Seconds: r.Ended.Sub(r.Began).Seconds(), Detail: r.Failure()}
 	for _, g := range r.Guests {

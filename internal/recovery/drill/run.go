@@ -100,8 +100,8 @@ func (d Drill) Clean(ctx context.Context) error {
 	return errors.Join(r.connect(ctx), r.remove(ctx))
 }
 
-// open reads the plan, and identifies the site. It asks the site even if the plan cannot be read, so that the site can be
-// told of that failure.
+// open reads the plan file, and fetches the site's name and UUID. It asks the site even if the plan cannot be read, so
+// that the site can later record that the drill has failed.
 func (r *run) open(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.Site.Timeout)
 	defer cancel()
@@ -121,7 +121,7 @@ func (r *run) open(ctx context.Context) error {
 	r.report.Scope = p.Scope.String()
 	r.report.DataAge.TargetSeconds = p.Targets.DataAge.Seconds()
 	r.report.Recovery.TargetSeconds = p.Targets.RecoveryTime.Seconds()
-	if r.Moment != "" { // the replicas must still be current
+	if r.Moment != "" { // only the report drops the target; the plan's check still applies it to the replicas
 		r.report.waiveDataAge()
 	}
 	return siteErr
@@ -140,10 +140,10 @@ func (r *run) perform(parent context.Context) {
 	ctx, cancel := context.WithTimeout(parent, r.Limit)
 	defer cancel()
 
-	// Without one hypervisor the drill fails, but still shows what the others can do.
+	// If a hypervisor cannot be reached, the drill fails. It still goes on, to show what the other hypervisors can do.
 	r.report.fail(r.Log.Do("connect to the hypervisors", "", func() error { return r.connect(ctx) }))
 	err := r.Log.Do("remove earlier drills", "", func() error { return r.remove(ctx) })
-	if err == nil { // after the removal, which frees memory
+	if err == nil { // the check comes after the removal, because the removal frees memory
 		err = r.check(ctx)
 	}
 	recoveryBegan := time.Now()
@@ -169,7 +169,8 @@ func (r *run) perform(parent context.Context) {
 	}
 }
 
-// recoverCopies finds, clones, places and boots the guests. A failure of a single guest stays with that guest.
+// recoverCopies finds the plan's guests, clones their directories, assigns them to hypervisors and boots them. The
+// failure of a single guest is recorded with that guest, and is not returned as an error.
 func (r *run) recoverCopies(ctx context.Context) error {
 	if len(r.hosts) > 0 {
 		if err := r.Log.Do("find the guests", "", func() error { return r.find(ctx) }); err != nil {
@@ -186,7 +187,7 @@ func (r *run) recoverCopies(ctx context.Context) error {
 	return nil
 }
 
-// reportGuests adds the guests to the report, in the plan's order. One that was never started gets the reason.
+// reportGuests adds the guests to the report, in the plan's order. For a guest that was never started, Detail says why.
 func (r *run) reportGuests() {
 	for _, group := range r.plan.Order(slices.Collect(maps.Keys(r.guests))) {
 		for _, name := range group.Guests {
@@ -234,8 +235,9 @@ func (r *run) boot(ctx context.Context) {
 	}
 }
 
-// crossCheck runs [plan.Starter.CrossCheck] for each guest. It comes after all groups, so that it adds nothing to the
-// recovery time.
+// crossCheck makes sure that the guests' check commands have tested the drill's copies, and not the real guests. A
+// guest gets a problem if its command also succeeds for a domain that does not exist (see [plan.Starter.CrossCheck]).
+// This runs after all groups have started, so that it adds nothing to the recovery time.
 func (r *run) crossCheck(ctx context.Context, starter plan.Starter, results []plan.Result) {
 	starter.Plan = r.plan // only the original plan tells which checks were written for drills
 	var all sync.WaitGroup
@@ -264,7 +266,8 @@ func (r *run) remove(ctx context.Context) (err error) {
 	return nil
 }
 
-// publish saves the report and tells the site. Each of the two learns if the other has failed.
+// publish saves the report, and has the site record the drill's result. A failure to save is included in the result
+// that the site gets. If the site cannot record the result, the report is saved again with that failure.
 func (r *run) publish(ctx context.Context) {
 	r.report.Ended = time.Now()
 	r.report.Steps = r.Log.Steps()

@@ -16,7 +16,8 @@ func (p *pair) splitIsUsedHere() bool {
 	return s != nil && s.Ours.InUse()
 }
 
-// describeSides adds to the outcome of a refused directory the sides between which the operator has to choose, if any.
+// describeSides is called for a directory that the move has refused. If the operator has to choose between two
+// histories, or between two unrelated directories of one name, it adds the two sides of that choice to the outcome o.
 func (m *Move) describeSides(t *task, o *Outcome) {
 	own := t.here.status.Sides()
 	switch {
@@ -25,21 +26,23 @@ func (m *Move) describeSides(t *task, o *Outcome) {
 		o.Compared = t.namesakes
 		o.Namesake = true
 	case t.code != fault.SplitBrain: // there is nothing to choose
-	case t.overrules != nil: // whatever was known of the successor is outdated
+	case t.overrules != nil: // the successor does not answer, so what was known of it is outdated
 		by := t.here.status.Replaced.By
 		o.Compared = &api.Split{Peer: by, Ours: t.here.unmeasured(m.site), Theirs: api.UnmeasuredSide(by, true, false)}
 		if own != nil {
 			o.Compared.Ours = own.Ours
 		}
-	case t.rival != "":
+	case t.rival != "": // two other sites are both primary
 		o.Compared = t.there.status.Split
-	case m.Back || m.usedHere: // otherwise the report offers a fail-back, which needs no choice or shows the sides itself
+	// In all other cases, the report advises a fail-back, which either needs no choice or shows the sides itself.
+	case m.Back || m.usedHere: // a fail-back, or guests may use this site's side
 		o.Sides = own
 		o.Compared = cmp.Or(t.unshared, own)
 	}
 }
 
-// Comparisons groups the refused directories that have two sides: either the namesakes, or the others.
+// Comparisons groups the refused directories for which the operator has two sides to compare. If namesakes is true, it
+// returns only the unrelated directories of one name, and otherwise only the split brains.
 func (r Report) Comparisons(namesakes bool) []overview.Splits {
 	var all []overview.Mirror
 	for _, o := range r.Directories {
@@ -50,7 +53,9 @@ func (r Report) Comparisons(namesakes bool) []overview.Splits {
 	return overview.SplitsOf(all)
 }
 
-// offerChoices adds a command for each side of each refused directory. The first gives up nothing that is in use.
+// offerChoices adds to the report the operator's choices for each refused directory that has two sides (a split brain
+// or a namesake). Each choice is a command that keeps one side. The first command gives up nothing that guests are
+// using.
 func (m *Move) offerChoices(r *Report) {
 	var splits, namesakes []overview.Mirror
 	tasks := map[string]*task{}
@@ -96,7 +101,8 @@ func (m *Move) offerChoices(r *Report) {
 	r.Left = append(r.Left, offers...)
 }
 
-// isMixed reports whether the sites were promoted over each other, so that no command suits the whole scope.
+// isMixed reports whether the other site was promoted over this site for some directories, and this site over the other
+// site for other directories. No single fail-back then suits the whole scope.
 func (m *Move) isMixed() bool {
 	wasPromotedOverThere := func(t *task) bool {
 		return !promotedOver(t.pair) && (t.replacedThere() || t.here.status.Split != nil)
@@ -104,8 +110,10 @@ func (m *Move) isMixed() bool {
 	return m.comesBack && m.count(wasPromotedOverThere) > 0
 }
 
-// offerFailbackThere offers a fail-back at the other site, if the operator has run this one at the site that was promoted.
-// That fail-back would give up the other site's side, so it is not offered for a directory whose guests may use that side.
+// offerFailbackThere advises a fail-back at the other site, if the operator has started this fail-back at the site that
+// was promoted, and not at the site that was replaced. splits are the directories with a split brain, and the advice is
+// added to left. A fail-back there would give up the other site's history, so it is not advised for a directory whose
+// guests may be using that history.
 func (m *Move) offerFailbackThere(splits []overview.Mirror, left *Remarks) {
 	usedThere := slices.ContainsFunc(splits, func(d overview.Mirror) bool { return d.Split.Theirs.InUse() })
 	for _, t := range m.tasks {
@@ -124,9 +132,11 @@ func (m *Move) offerFailbackThere(splits []overview.Mirror, left *Remarks) {
 	}
 }
 
-// keep returns the commands that keep a site's history of the chosen directories. The fail-back names the whole scope only
-// if --keep makes no difference to the other directories. That is so if it keeps the other site's history, which a
-// fail-back takes anyway.
+// keep returns the commands that keep the named site's history of the chosen directories. The commands are fail-backs
+// with --keep. If the history to keep is at another site that takes no writes, a forced promotion there comes first.
+//
+// One fail-back of the whole scope is used only if --keep cannot affect the directories that were not chosen. That is
+// so if there are none, or if --keep names the other site, whose history a fail-back takes anyway.
 func (m *Move) keep(site string, chosen []*task) hints.Line {
 	var promotions, moves hints.Line
 	for _, t := range chosen {
@@ -141,14 +151,15 @@ func (m *Move) keep(site string, chosen []*task) hints.Line {
 	if isRestSafe || len(chosen) == len(m.tasks) {
 		moves = hints.Line{hints.Here("failback", argument(m.Scope), "--keep", site)}
 	}
-	if promotions == nil { // [Move.condense] narrows a single step
+	if promotions == nil { // [Move.condense] later limits these fail-backs to the right directories
 		return condensed(moves, m.paths())
 	}
 	return append(promotions, condensed(lists.Map(moves, m.narrowed), m.paths())...)
 }
 
-// scopesOfNamesakes returns the scopes in which a resync with --from changes only the given directories. A scope may
-// contain directories that the two sites share, because that command skips them.
+// scopesOfNamesakes returns the scopes to name in a resync with --from that must replace only the given directories,
+// each of which has a namesake at another site. A scope may also contain directories whose history the two sites share,
+// because that command skips them.
 func (m *Move) scopesOfNamesakes(directories []string) []string {
 	var others []string
 	for _, t := range m.tasks {

@@ -13,10 +13,11 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// assessConflicts dates the conflict images, and compares the sides between which the operator has to choose. What it
-// cannot read counts as lost.
+// assessConflicts gathers two things for the move's report. For a directory with conflict images, it finds this site's
+// last promotion, which tells new conflict images from old ones. For a blocked directory with two histories, it finds
+// what each side has that the other lacks. Writes that cannot be compared count as lost.
 func (m *Move) assessConflicts(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/6) // the plan needs the rest
+	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/6) // the other checks need the rest of the time
 	defer cancel()
 	var group errgroup.Group
 	group.SetLimit(admin.ConcurrentCallsMax)
@@ -45,8 +46,9 @@ func (m *Move) lastPromotion(ctx context.Context, d api.Directory) (last events.
 	return last
 }
 
-// hasNewConflicts reports whether a conflict image may come from this move, or from a run of it that was killed. The name
-// of each ends with the position at which it left the history.
+// hasNewConflicts reports whether one of the directory's conflict images may come from this move, or from an earlier
+// run of it that was killed. The name of a conflict image ends with the position at which it left the history. The
+// image counts as new unless that position is before this site's last promotion before the move.
 func (t *task) hasNewConflicts() bool {
 	return slices.ContainsFunc(t.here.status.Conflicts, func(c api.ConflictImage) bool {
 		suffix := c.Image[strings.LastIndex(c.Image, "-")+1:]
@@ -69,14 +71,15 @@ func (m *Move) Unshared(ctx context.Context, name events.DirectoryName, site str
 	return nil
 }
 
-// withoutShared returns the sides of a directory without the writes that gateways have replayed, or nil for one history.
+// withoutShared returns the two sides of a directory's split brain, without the writes that both sides have because a
+// gateway has sent them to both. It returns nil if the directory has only one history.
 func (m *Move) withoutShared(ctx context.Context, p *pair) *api.Split {
 	if p.here.status.Sides() == nil {
 		return nil
 	}
 	s := *p.here.status.Sides()
 	choices := overview.SplitChoices(&s)
-	// step is the one that would give the side up.
+	// deduct reduces a side to what would really be lost. step is the step that would give that side up.
 	deduct := func(side *api.SplitSide, step Step) {
 		lost := m.lossOf(ctx, p, step)
 		side.Entries = lost.Entries

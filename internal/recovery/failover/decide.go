@@ -78,7 +78,7 @@ func (d decision) as(code fault.Code) decision {
 	return d
 }
 
-// stall returns a wait for something that takes either a moment or an operator.
+// stall returns a decision to wait, for a condition that either ends in a moment or needs an operator.
 func stall(format string, args ...any) decision {
 	d := because(Wait, format, args...).try(hints.Here("status"))
 	d.stalled = true
@@ -115,9 +115,9 @@ type Goal struct {
 	announced map[events.DirectoryName]bool
 }
 
-// decide returns the next step of a directory.
+// decide returns the next step that a directory needs to become primary at this site, or the obstacle that prevents it.
 func (g Goal) decide(p *pair) decision {
-	if g.abandoned[p.name] != "" { // the request for that resync has chosen the history
+	if g.abandoned[p.name] != "" { // --discard cancels a resync, whose request had chosen the peer's history
 		g.Keep = cmp.Or(g.Keep, p.peer.Site)
 	}
 	d := g.decideByRoles(p)
@@ -128,9 +128,10 @@ func (g Goal) decide(p *pair) decision {
 	return g.foreseeGateways(p, d)
 }
 
-// foreseeGateways returns d, unless the plan is being made, and a gateway would prevent the switch to which d leads.
+// foreseeGateways returns the decision d, or an obstacle if a gateway would prevent the later switch of the primary to
+// this site. It looks ahead only while the move is being planned, and only if d prepares such a switch.
 func (g Goal) foreseeGateways(p *pair, d decision) decision {
-	planning := g.announced == nil
+	planning := g.announced == nil // announced is set when the plan is complete
 	leadsToSwitch := slices.Contains([]Step{Add, Yield, Resync, Wait}, d.step)
 	if !planning || g.Force || !p.there.primary() || !leadsToSwitch {
 		return d
@@ -170,10 +171,12 @@ func (g Goal) decideByRoles(p *pair) decision {
 		return because(Unknown, "its copy here is not ready: %s", here.problem())
 	case !here.open() && here.primary():
 		return because(Blocked, "its copy here has failed: %s", here.problem()).as(fault.NotReady)
+	// silent is set if some peer gives no answer.
 	case p.silent != "" && (g.Back || !here.primary()):
 		return g.unreachable(p)
 	case p.namesakeSite() != nil:
 		return g.decideNamesake(p)
+	// The primary has removed the directory, and the operator has not asked to revive it.
 	case p.removal != nil && !g.revives():
 		return decideRemoved(p)
 	case p.rival != "":
@@ -187,12 +190,14 @@ func (g Goal) decideByRoles(p *pair) decision {
 
 func (p *pair) details() hints.Step { return hints.Here("mirror", "status", p.target()) }
 
-// target is the directory's name for a command that takes a bare pool as all of it.
+// target returns the directory's name as an argument of a command. The name of a pool's root directory keeps its slash,
+// because commands take a bare pool name for the whole pool.
 func (p *pair) target() string { return p.name.Pool + p.name.Path }
 
 func (p *pair) targetThere() string { return p.peer.nameOf(p.name).Pool + p.name.Path }
 
-// argument returns a scope as failover, failback and `mirror demote` of every release take it.
+// argument formats a scope as a command argument, in the form that failover, failback and `mirror demote` accept in
+// every release.
 func argument(s admin.Scope) string {
 	switch {
 	case !s.Tree:
@@ -203,8 +208,8 @@ func argument(s admin.Scope) string {
 	return s.String()
 }
 
-// unreachable returns the obstacle for a directory while a peer is silent, with the way out that suits the move. The
-// obstacle passes if the peer answers again.
+// unreachable returns the obstacle for a directory that cannot move because a peer does not answer, with advice that
+// suits the kind of move. The obstacle is marked as passing, because it goes away if the peer answers again.
 func (g Goal) unreachable(p *pair) decision {
 	d := because(Blocked, "%s", p.silent)
 	d.passing = true
@@ -225,7 +230,8 @@ func (g Goal) unreachable(p *pair) decision {
 	return d
 }
 
-// decideMissing is for a directory that only the other site has.
+// decideMissing returns the next step for a directory that only the other site has. Normally, the step is to add a
+// replica here.
 func (g Goal) decideMissing(p *pair) decision {
 	there := &p.there
 	isOpenPrimary := there.primary() && there.open()
@@ -242,7 +248,7 @@ func (g Goal) decideMissing(p *pair) decision {
 		return g.unreachable(p)
 	case replaced(there):
 		return g.decideReplacedSource(p)
-	case isOpenPrimary || isLiveReplica || p.peer.client == nil: // without a client, only the role is known
+	case isOpenPrimary || isLiveReplica || p.peer.client == nil: // without access to that site, only its role is known
 		return decision{step: Add}
 	case !there.open():
 		return because(Unknown, "its copy at site %s is not ready: %s", p.peer.Site, there.problem())
@@ -253,8 +259,8 @@ func (g Goal) decideMissing(p *pair) decision {
 		try(p.peer.place().Step("failover", p.targetThere(), "--force"))
 }
 
-// decideForced is for a directory that this site has, in a move with --force. Force does not overrule a site that was
-// promoted over this one, and cannot promote an incomplete copy.
+// decideForced returns the next step in a move with --force, for a directory that this site has. Even --force does not
+// overrule a site that was promoted over this one, and it cannot promote an incomplete copy.
 func (g Goal) decideForced(p *pair) decision {
 	here := &p.here
 	if replaced(here) {
@@ -274,10 +280,12 @@ func (g Goal) decideForced(p *pair) decision {
 	case here.primary():
 		return stall("its copy here is not ready: %s", here.problem())
 	}
-	return decision{step: Force} // even if the copy is not whole: another node may have one that is
+	return decision{step: Force} // even if this copy is incomplete, another node may have a whole copy
 }
 
-// decideForcedReplaced returns the obstacle for a forced move at a site that another one has replaced.
+// decideForcedReplaced returns the obstacle for a move with --force, if this site's copy has been replaced by a
+// successor, a site that was promoted over it by force. The advice depends on where the successor's writes can still be
+// reached.
 func (g Goal) decideForcedReplaced(p *pair) decision {
 	r := p.here.status.Replaced
 	successorIsSilent := (!p.there.primary() && p.silent != "") || (!p.there.takesWrites() && r.Silent)
@@ -288,13 +296,15 @@ func (g Goal) decideForcedReplaced(p *pair) decision {
 			as(fault.SplitBrain).try(at.Step("failover", cmp.Or(at.Pool, p.name.Pool)+p.name.Path, "--force", "--dry-run"))
 	case successorIsSilent:
 		d := because(Blocked, "site %s has replaced this site, and does not answer; start it and fail back, or see why it is not reached", r.By)
+		// The report offers this command in case the successor is lost for good.
 		d.overrules = hints.Line{hints.Here("mirror", "promote", "--force", p.target())}
 		return d.as(fault.SplitBrain).try(hints.Here("mirror", "peer", "list", p.name.Pool))
 	}
 	return g.needsFailback(p)
 }
 
-// needsFailback returns the obstacle for a fail-over that meets two histories.
+// needsFailback returns the obstacle for a fail-over of a directory that has different histories here and at the other
+// site. It advises a fail-back, unless guests may be using this site's history, which a fail-back could give up.
 func (g Goal) needsFailback(p *pair) decision {
 	d := because(Blocked, "site %s has another history of it, and a fail-over gives up none", p.peer.Site).as(fault.SplitBrain)
 	if g.usedHere && p.here.status.Sides() != nil { // the report offers the choices
@@ -303,21 +313,23 @@ func (g Goal) needsFailback(p *pair) decision {
 	return d.try(hints.Here("failback", argument(g.Scope)))
 }
 
-// decidePrimary is for a directory that is primary here.
+// decidePrimary returns the next step for a directory that has the primary role at this site. Usually nothing is left
+// to do. If the other site has a competing history that the move must deal with, [Goal.decideConflict] chooses between
+// the two.
 func (g Goal) decidePrimary(p *pair) decision {
 	here := &p.here
 	there := &p.there
 	splitThere := there.status.Split != nil && there.status.State != stateResync
-	// Without a client, only this site's status shows a split.
+	// Without access to the other site (no client), only this site's status can show a split brain.
 	diverged := splitThere || (p.peer.client == nil && here.splitWith(p.peer.Site))
 
 	switch {
-	case replaced(here): // always a conflict
+	case replaced(here): // the other site was promoted over this one, which is always a conflict
 	case there.drill(), !there.primary() && !diverged:
 		return decision{step: Done}
 	case !g.Back && (!there.primary() || p.replacedThere()): // a fail-over is done once only this site takes writes
 		return decision{step: Done}
-	case g.Keep == "" && there.strayed() && !promotedOver(p): // no work is there to be moved
+	case g.Keep == "" && there.strayed() && !promotedOver(p): // that replica has only followed a third site, and has no writes of its own
 		return decision{step: Done}
 	case g.comesBack && g.Keep == "" && p.replacedThere(): // each site has replaced the other somewhere, and both would refuse
 		return decision{step: Done}
@@ -327,7 +339,10 @@ func (g Goal) decidePrimary(p *pair) decision {
 	return g.decideConflict(p, Yield)
 }
 
-// decideConflict chooses between two histories. giveUp is the step that gives up this site's.
+// decideConflict returns the next step for a directory that has different histories here and at the other site. Only a
+// fail-back gives up a history. With --keep, the operator names the history to keep. Without it, this site's history is
+// given up only if the other site was promoted over this one, and no guest has written here since. giveUp is the step
+// that gives up this site's history.
 func (g Goal) decideConflict(p *pair, giveUp Step) decision {
 	sides := p.here.status.Sides()
 	keepsTheirs := g.Keep == p.peer.Site // otherwise the sites' records must show that this history can be given up
@@ -362,8 +377,9 @@ func (g Goal) decideConflict(p *pair, giveUp Step) decision {
 	return g.checkSource(p, giveUp)
 }
 
-// isFollowed reports whether the other site follows this one. A replica with several peers names no replaced site as
-// its primary.
+// isFollowed reports whether the other site's replica follows this site. A replica with several peers does not name a
+// replaced site as its primary, so this site also counts if it was the replica's last primary and no split brain is
+// known.
 func (g Goal) isFollowed(p *pair) bool {
 	s := &p.there.status
 	if s.State != stateReplaying {
@@ -381,21 +397,24 @@ func promotedOver(p *pair) bool {
 	return sides != nil && !p.replacedThere() && promotedAt(sides.Theirs) > promotedAt(sides.Ours)
 }
 
-// writtenAfter says whether guests wrote here after the other site's promotion. Release 0.3.0 knows only whether this
-// site has writes that the other lacks.
+// writtenAfter says whether guests wrote at this site after the other site's promotion, according to the description of
+// a split brain, which may be nil. Release 0.3.0 does not report that, but only whether this site has writes that the
+// other site lacks.
 func writtenAfter(s *api.Split) api.Written {
 	switch {
 	case s == nil:
 	case s.PromotedOver != nil:
 		return s.PromotedOver.WrittenAfter
-	case s.Ours.Entries == 0 && s.Ours.Objects == 0: // the count of objects can lag
+	case s.Ours.Entries == 0 && s.Ours.Objects == 0: // the count of objects can lag, so check the entries too
 		return api.WrittenNo
 	}
 	return api.WrittenUnknown
 }
 
-// inDoubt returns the step for a site that cannot tell whether guests wrote after the promotion. If its timestamps do not
-// say that they did, it may just have missed the other site's clock, which it asks for again.
+// inDoubt returns the step for a directory if this site cannot tell whether guests wrote here after the other site's
+// promotion. If the timestamps put the last write before the promotion, this site may only have failed to read the
+// other site's clock. It will try that again, so the step is Unknown, which means to look again. Otherwise, the step is
+// Blocked.
 func inDoubt(s *api.Split) Step {
 	if s != nil && s.PromotedOver != nil && s.PromotedOver.LastWrite < s.PromotedOver.At {
 		return Unknown
@@ -403,7 +422,8 @@ func inDoubt(s *api.Split) Step {
 	return Blocked
 }
 
-// whyInDoubt explains [api.WrittenUnknown].
+// whyInDoubt says why this site cannot tell whether guests wrote here after the other site's promotion. s describes the
+// split brain, and may be nil.
 func whyInDoubt(s *api.Split) string {
 	forced := func(t api.SplitTag) bool { return t.Reason == events.TagForced }
 	switch {
@@ -442,10 +462,13 @@ func promotedAt(s api.SplitSide) (at events.Instant) {
 	return cmp.Or(s.Promoted, at) // release 0.3.0 sends only the tags
 }
 
-// decideReplica is for a directory that is a replica here.
+// decideReplica returns the next step for a directory that is a replica at this site, in a move without --force. The
+// first case that applies decides. A healthy replica is switched if the other site is primary, and is promoted if no
+// site is.
 func (g Goal) decideReplica(p *pair) decision {
 	here, there := &p.here, &p.there
 	s := &p.here.status
+	// Place is the directory's place in the site's queue of syncs, or zero if it is not waiting there.
 	queuedForSync := s.Unpromotable && s.Place > 0
 	copying := s.State == stateResync || s.State == stateSyncing || queuedForSync
 	onlyReplicaLeft := !there.exists() && !s.Demoted
@@ -457,7 +480,7 @@ func (g Goal) decideReplica(p *pair) decision {
 	switch {
 	case here.Paused && (!s.Demoted || there.takesWrites()):
 		return because(Blocked, "its replica is paused").try(hints.Here("mirror", "resume", p.name.String()))
-	case g.cancels(p):
+	case g.cancels(p): // --discard cancels the running resync to free its space, and resyncs again later
 		return g.checkSource(p, Resync)
 	case g.Discard && here.resyncLacksSpace():
 		return because(Blocked, "%s; the plan did not delete the copy here first, so free space, or %s", s.FullDisk, planAgain).as(fault.NoSpace)
@@ -493,7 +516,9 @@ func (g Goal) decideReplica(p *pair) decision {
 	return decision{step: Promote}
 }
 
-// replacerOfSource returns the site that has replaced the other one, or "". Without a client only the replica knows.
+// replacerOfSource returns the name of the site that was promoted by force over the other site, from which this site
+// would take the directory. It returns "" if there is none. If the move has no access to the other site (no client), it
+// relies on what the replica here has heard.
 func (p *pair) replacerOfSource() string {
 	if p.peer.client != nil {
 		if replaced(&p.there) {
@@ -509,8 +534,9 @@ func (p *pair) replacerOfSource() string {
 	return ""
 }
 
-// decideReplacedSource refuses to take a directory from a replaced primary, which has nothing to hand over. It advises
-// force only if no site is left with the successor's writes.
+// decideReplacedSource returns the obstacle for a directory whose primary at the other site has been replaced by a
+// successor. A replaced primary cannot hand the directory over. A forced promotion of that primary is advised only if
+// no site is left that has the successor's writes.
 func (g Goal) decideReplacedSource(p *pair) decision {
 	at := p.peer.place()
 	by := p.replacerOfSource()
@@ -526,7 +552,9 @@ func (g Goal) decideReplacedSource(p *pair) decision {
 	return d.try(at.Step("failback", p.targetThere()))
 }
 
-// decideSwitch checks what must hold before the other site is demoted.
+// decideSwitch returns the step Switch if the other site can be demoted now, so that the replica here is promoted. For
+// that, the replica must follow and lag only a little, and the gateways must be able to come to this site. Otherwise,
+// it returns a wait or an obstacle.
 func (g Goal) decideSwitch(p *pair) decision {
 	there := &p.there
 	s := &p.here.status
@@ -547,12 +575,12 @@ func (g Goal) decideSwitch(p *pair) decision {
 	}
 
 	missing, seconds := s.Lag.Bytes, s.Lag.Seconds
-	if p.here.Delay > 0 { // what it holds back on purpose is here already
+	if p.here.Delay > 0 { // a delayed replica has already received what it holds back, so count only the rest
 		missing = s.Ahead.Bytes
 		seconds = s.Ahead.Seconds
 	}
 	late := missing > 0 && seconds > lagSecondsMax
-	switch { // over a capped or full link, far less than lagBytesMax takes long
+	switch { // over a capped or full link, even a lag far below lagBytesMax takes long to fetch
 	case late && s.Lag.Capped:
 		return because(Wait, "its replica lags under the peer's cap, which `mirror peer set --bandwidth` raises")
 	case late && s.Lag.LinkFull:
@@ -563,7 +591,8 @@ func (g Goal) decideSwitch(p *pair) decision {
 	return decision{step: Switch}
 }
 
-// checkGateways returns the zero decision if the gateways that use the directory can come to this site.
+// checkGateways returns the zero decision if the gateways that use the directory at the other site can switch to this
+// site. Otherwise, it returns why one of them cannot.
 func checkGateways(p *pair) decision {
 	for _, c := range p.there.gateways() {
 		switch {
@@ -575,7 +604,8 @@ func checkGateways(p *pair) decision {
 		}
 	}
 	for _, c := range p.there.status.RefusedClients {
-		// A site that refuses the gateway matters, unless it is another peer of the site that the gateway uses.
+		// The gateway reports the addresses of the sites that refuse it. Any of them may be this site, unless it is the
+		// address of one of the other site's further peers.
 		mayBeThisSite := func(s api.RefusedSite) bool { return !overview.ShareAddress(s.URL, p.peer.others) }
 		i := slices.IndexFunc(c.RefusedSites, mayBeThisSite)
 		switch {

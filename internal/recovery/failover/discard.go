@@ -31,7 +31,8 @@ func (s *side) resync() (job api.Job) {
 	return job
 }
 
-// crowdingResyncs returns the IDs of all resyncs at the nodes that lack space. Any of them would take what is freed there.
+// crowdingResyncs returns the job IDs, by directory, of all resyncs that run at nodes with a full disk. A fail-back
+// with --discard cancels them, because any of them would use up the space that it frees at that node.
 func crowdingResyncs(pairs []*pair) map[events.DirectoryName]string {
 	full := map[string]bool{}
 	ids := map[events.DirectoryName]string{}
@@ -48,15 +49,16 @@ func crowdingResyncs(pairs []*pair) map[events.DirectoryName]string {
 	return ids
 }
 
-// cancels reports whether a directory still runs a resync that the move abandons.
+// cancels reports whether a directory still runs a resync that the move cancels to free space, as --discard allows.
 func (g Goal) cancels(p *pair) bool {
 	id := g.abandoned[p.name]
 	return id != "" && id == p.here.resync().ID
 }
 
-// freesSpaceFor reports whether a lack of space may pass, because the move cancels resyncs or has emptied this copy. A
-// host takes a moment to notice that.
+// freesSpaceFor reports whether a directory's report of a full disk may soon end, because the move cancels resyncs or
+// has already deleted this directory's old copy. A host takes a moment to notice the free space.
 func (g Goal) freesSpaceFor(p *pair) bool {
+	// announced is true if the move's plan gives up the history here, and an emptied copy is unpromotable.
 	emptied := g.Discard && g.announced[p.name] && p.here.status.Unpromotable
 	return len(g.abandoned) > 0 || emptied
 }
@@ -64,8 +66,10 @@ func (g Goal) freesSpaceFor(p *pair) bool {
 // emptiesFirst reports whether the plan deletes the old copy before the new one is made. That needs [Goal.Discard].
 func (t *task) emptiesFirst() bool { return t.resyncs() && t.tight }
 
-// checkSource returns the step that gives up this site's history, unless it would discard what the plan has not
-// announced, or what may be the last good copy.
+// checkSource returns giveUp, the step that gives up this site's history of a directory, if that step is safe. Without
+// --discard it always is, because the old writes are kept as conflict images. With --discard they are deleted. The plan
+// that the operator has seen must then have announced the deletion, and the other site must serve an undamaged copy, so
+// that the last good copy is not lost.
 func (g Goal) checkSource(p *pair, giveUp Step) decision {
 	if !g.Discard {
 		return decision{step: giveUp}
@@ -73,7 +77,7 @@ func (g Goal) checkSource(p *pair, giveUp Step) decision {
 	there := &p.there
 	serves := there.takesWrites() && there.open() && there.status.Recovery == nil
 	switch {
-	case g.announced != nil && !g.announced[p.name]:
+	case g.announced != nil && !g.announced[p.name]: // announced is nil while the plan is being made
 		return because(Blocked, "it needs a resync, and the plan did not say what that deletes; %s", planAgain)
 	case p.peer.client == nil:
 		return because(Blocked, "--discard needs an operator's context of site %s, to see that its copy is whole", p.peer.Site)
@@ -86,7 +90,8 @@ func (g Goal) checkSource(p *pair, giveUp Step) decision {
 	return decision{step: giveUp}
 }
 
-// discardDanger says what only this site has.
+// discardDanger returns the warning that says what a fail-back with --discard deletes of this directory, or "" if
+// nothing is lost.
 func (t *task) discardDanger() (text string) {
 	switch lost := t.expectedLoss(); {
 	case !lost.Known:
@@ -102,7 +107,8 @@ func (t *task) discardDanger() (text string) {
 	return text
 }
 
-// discardedSizes returns the bytes of each old copy that the move is going to delete.
+// discardedSizes returns the size in bytes of each old copy at this site that the move is going to delete. It returns
+// nil without --discard.
 func (m *Move) discardedSizes(ctx context.Context) map[*task]uint64 {
 	if !m.Discard {
 		return nil
@@ -119,8 +125,11 @@ func (m *Move) discardedSizes(ctx context.Context) map[*task]uint64 {
 	return sizes
 }
 
-// dueResyncs returns the directories whose resync may be requested now. With [Goal.Discard] that is one, once no other is
-// being copied. Before that, all whose resync is to be cancelled are due.
+// dueResyncs returns the directories whose resync may be requested now. Normally, these are all that need one.
+//
+// With --discard, space is short. The directories whose running resync must be cancelled to free space are then
+// returned first. After that, dueResyncs returns one directory at a time, and only while no other directory is being
+// copied.
 func (m *Move) dueResyncs() []*task {
 	due := m.at(Resync)
 	if !m.Discard || len(due) == 0 {
@@ -145,13 +154,14 @@ func (m *Move) dueResyncs() []*task {
 	return due[:1]
 }
 
-// cancelResync makes the host drop the new copy. The old one stays.
+// cancelResync cancels a directory's running resync to free space. The host drops the new copy, and the old copy stays.
 func (m *Move) cancelResync(ctx context.Context, t *task) error {
 	r := api.JobVerbRequest{JobRequest: api.JobRequest{ID: m.abandoned[t.name]}, Verb: events.JobCancel}
-	return fault.Ignore(fault.Busy, api.JobControl.Do(ctx, m.Here.HostOnce(t.here.Directory), r)) // it is ending by itself
+	return fault.Ignore(fault.Busy, api.JobControl.Do(ctx, m.Here.HostOnce(t.here.Directory), r)) // Busy: it is ending anyway
 }
 
-// checkReleases blocks the directories that would have to be emptied at a node that cannot do that.
+// checkReleases blocks each directory whose old copy must be deleted before its resync, if its node runs a release that
+// is too old to do that. hostOf returns the target for requests to a directory's host.
 func (m *Move) checkReleases(ctx context.Context, hostOf func(events.DirectoryID) api.Target) {
 	for _, t := range m.tasks {
 		if t.emptiesFirst() && cannotEmpty(ctx, hostOf(t.here.ID), t.here.primary()) {
@@ -161,9 +171,12 @@ func (m *Move) checkReleases(ctx context.Context, hostOf func(events.DirectoryID
 	}
 }
 
-// cannotEmpty reports whether a host is older than [api.MirrorEmpty]. No node reports its release, so it sends a request
-// that is always refused: no copy ends at that position, and no image lacks a name. Only replicas serve the former, so a
-// primary gets another request of the same release.
+// cannotEmpty reports whether a host's release is too old to know [api.MirrorEmpty], the request that deletes a copy
+// before its resync. No node reports its release, so cannotEmpty sends a request that a newer host always refuses, and
+// that an older host does not serve.
+//
+// A replica is asked to empty a copy that ends at an impossible position. A primary does not serve that request, so it
+// is asked to purge an image without a name, which the same release has introduced.
 func cannotEmpty(ctx context.Context, host api.Target, primary bool) bool {
 	host = api.Probe(host, func() error { return errors.ErrUnsupported })
 	if primary {

@@ -16,9 +16,11 @@ type guests struct {
 	needs    func(context.Context, events.DirectoryName) bool
 }
 
-// checkGateways is the function of that name, except for a directory whose guests the caller stops. Their gateways need
-// not follow, so they are no obstacle. After the catch-up the move waits for them instead, because the other site needs
-// a moment to learn that their images are closed.
+// checkGateways returns the zero decision if no gateway prevents the switch of a directory to this site.
+//
+// If the caller (a recovery plan) stops the directory's guests, their gateways need not come to this site, so they are
+// no obstacle. After the catch-up, the guests are stopped, and the move waits for such a gateway instead, because the
+// other site needs a moment to learn that the images are closed.
 func (g guests) checkGateways(p *pair) decision {
 	d := checkGateways(p)
 	switch {
@@ -39,8 +41,8 @@ func (m *Move) WillStart(needs func(context.Context, events.DirectoryName) bool)
 	m.guests.needs = needs
 }
 
-// CatchUp does all that comes before the first switch, so that guests which stop now are down only briefly. It reports
-// only after an error, which ends the move.
+// CatchUp prepares all directories for the switch to this site, but switches none. Guests that the caller stops
+// afterwards are therefore down only briefly. The report is filled in only together with an error, which ends the move.
 func (m *Move) CatchUp(ctx context.Context) (Report, error) {
 	if err := m.rounds(ctx, (*task).prepared); err != nil {
 		return m.finish(ctx, err)
@@ -50,7 +52,8 @@ func (m *Move) CatchUp(ctx context.Context) (Report, error) {
 	return Report{}, nil
 }
 
-// Leave keeps a directory at the other site.
+// Leave takes a directory out of the move, so that it stays primary at the other site. why is the reason for the
+// report. It does nothing if the directory is already primary here or is skipped.
 func (m *Move) Leave(name events.DirectoryName, why string) {
 	t := m.byPath[name.Path]
 	if t == nil || t.step == Done || t.step == Skip {
@@ -79,8 +82,9 @@ func (m *Move) Primary(name events.DirectoryName) (*admin.Client, events.Directo
 	return nil, name
 }
 
-// GuestStarted drops what the report says of the gateways that a directory's guest has left. To follow that advice now
-// would start the guest a second time.
+// GuestStarted removes from the report all mention of a directory's gateways, because the caller has started the
+// directory's guest at this site. The report would otherwise advise the operator to start the guests of gateways that
+// have not come here, which would start this guest a second time.
 func (r *Report) GuestStarted(directory string) {
 	for i, d := range r.Directories {
 		if d.Directory == directory {
@@ -89,6 +93,7 @@ func (r *Report) GuestStarted(directory string) {
 	}
 	left := Remarks{}
 	for _, remark := range r.Left {
+		// The remarks about gateways are those that advise `client list`.
 		if len(remark.Lines) > 0 && remark.Lines[0].Runs("client list") {
 			remark.Names = slices.DeleteFunc(remark.Names, func(name string) bool { return name == directory })
 			if len(remark.Names) == 0 {

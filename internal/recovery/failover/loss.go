@@ -10,9 +10,11 @@ import (
 	"tidemark/internal/base/lists"
 )
 
-// assessLosses asks the other sites what they have of the changes that the move would give up.
+// assessLosses finds out what the move would give up, and records it with each directory for the plan. Before a resync,
+// it compares the two histories. Before a forced promotion, it asks the peers whether one of them has a better copy or
+// may still take writes.
 func (m *Move) assessLosses(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/2) // the plan needs the rest
+	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/2) // the other checks need the rest of the time
 	defer cancel()
 	tasks := m.at(Force, Yield, Resync, Overrule)
 	errs := make([]error, len(tasks))
@@ -24,7 +26,7 @@ func (m *Move) assessLosses(ctx context.Context) {
 			case t.step != Force:
 				t.assessed = m.lossOf(ctx, t.pair, t.step)
 			case !t.here.open(): // no host can ask the peers
-			case t.there.takesWrites() && t.peer.client != nil: // the pair already shows the better copy
+			case t.there.takesWrites() && t.peer.client != nil: // the better copy is known to be the primary there
 				var others admin.OtherCopies
 				others, errs[i] = m.Here.AskPeers(ctx, t.here.Directory)
 				t.others.MayWrite = others.MayWrite
@@ -44,15 +46,18 @@ func (m *Move) assessLosses(ctx context.Context) {
 	}
 }
 
-// leavesPrimary reports whether a forced promotion leaves another site taking writes. Without that site's context, only
-// its answer to this site shows that it is replaced.
+// leavesPrimary reports whether another site would still take writes after a forced promotion here. If all peers were
+// asked, their answers decide. Without an operator's access to a site, only its answer shows whether it has been
+// replaced and so takes no writes.
 func (t *task) leavesPrimary() bool {
 	return t.others.Better.TakesWrites() || (!t.askedPeers && t.there.takesWrites())
 }
 
 func (s *side) takesWrites() bool { return s.primary() && !replaced(s) }
 
-// lossOf is [givenUp] without the writes that gateways have replayed to the site whose history is kept.
+// lossOf returns what a step would give up of a directory with two histories: the writes of this site since the split
+// or, for Overrule, those of the other site. Where possible, it deducts the writes that gateways have also sent to the
+// site whose history is kept.
 func (m *Move) lossOf(ctx context.Context, p *pair, step Step) *admin.Loss {
 	lost := givenUp(p, step)
 	sides := p.here.status.Sides()
@@ -60,7 +65,7 @@ func (m *Move) lossOf(ctx context.Context, p *pair, step Step) *admin.Loss {
 	if lost.Entries == 0 || !exactSplitWithPeer || !p.there.open() {
 		return lost
 	}
-	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/3) // the step needs the rest
+	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/3) // the step itself needs the rest of the time
 	defer cancel()
 	here := admin.Journal{Site: m.Here, Stream: p.here.status.Stream}
 	there := admin.Journal{Site: p.peer.client, Stream: p.there.status.Stream}
@@ -72,12 +77,13 @@ func (m *Move) lossOf(ctx context.Context, p *pair, step Step) *admin.Loss {
 	return lost
 }
 
-// lostPeer returns the silent site that a forced move has taken a directory from, or nil. That need not be the pair's
-// peer, which is a third site if only that one shows a copy.
+// lostPeer returns the site from which a forced move has taken a directory, if that site does not answer. Otherwise, it
+// returns nil. The result need not be t.peer, because t.peer is a third site if only that site shows a copy.
 func (m *Move) lostPeer(t *task) *peer {
 	if !m.Force || (t.there.primary() && !t.replacedThere()) {
 		return nil
 	}
+	// Try each site that some record names as the former primary.
 	candidates := []string{t.forcedOver}
 	if replaces := t.here.status.Replaces; replaces != nil {
 		candidates = append(candidates, replaces.Site)

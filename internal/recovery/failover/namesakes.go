@@ -14,8 +14,12 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// observeNamesakes finds the newer namesakes that the pairs omit, because a third site still has the old directory. It asks
-// their sites: a primary that has just started does not know of them yet.
+// observeNamesakes finds, in a fail-back, the directories that a peer has removed and then created again under the same
+// name. It records that peer in the directory's pair. The pair would not otherwise show the new directory, because it
+// compares this site with a third site that still has the old directory. The peers are asked directly, because a
+// primary here that has just started does not know of the namesake yet.
+//
+// In any move, it then fetches the descriptions of all namesakes, for the operator's choice.
 func (m *Move) observeNamesakes(ctx context.Context) error {
 	for _, p := range m.view.pairs {
 		for i, at := range m.peers {
@@ -54,7 +58,8 @@ func (p *pair) namesakeSite() *peer {
 	return nil
 }
 
-// namesakeOrder says whether the directory of [pair.namesakeSite] is the older or the newer.
+// namesakeOrder says whether the other site's unrelated directory of the same name is older or newer than the directory
+// here.
 func (p *pair) namesakeOrder() api.Order {
 	if p.recreated != nil {
 		return api.Newer
@@ -62,8 +67,9 @@ func (p *pair) namesakeOrder() api.Order {
 	return p.here.status.NamesakeOrder[p.peer.Site]
 }
 
-// compareNamesakes asks the hosts of namesakes for their sides. What this site has reported may be some seconds old, and
-// a replica reports nothing.
+// compareNamesakes fetches a fresh description of both directories wherever another site has an unrelated directory of
+// the same name, so that the operator can choose between them. It asks both hosts, because this site's status may be
+// some seconds old, and the status of a replica has no such description.
 func (m *Move) compareNamesakes(ctx context.Context) {
 	var group errgroup.Group
 	group.SetLimit(admin.ConcurrentCallsMax)
@@ -83,7 +89,7 @@ func (m *Move) compareNamesakes(ctx context.Context) {
 			return cmp.Or(oursErr, theirsErr)
 		})
 	}
-	_ = group.Wait() // a primary that has not answered counts as in use
+	_ = group.Wait() // without an answer, a primary counts as in use by guests
 }
 
 // unmeasured describes a copy of which only the role is known.
@@ -91,7 +97,8 @@ func (s *side) unmeasured(site string) api.SplitSide {
 	return api.UnmeasuredSide(site, s.primary(), replaced(s))
 }
 
-// namesakeSplit returns the choice between a directory and the one of [pair.namesakeSite].
+// namesakeSplit describes the operator's choice between the directory here and another site's unrelated directory of
+// the same name. If the two were not compared, only their roles are described.
 func (g Goal) namesakeSplit(p *pair) *api.Split {
 	at := p.namesakeSite()
 	n, compared := lists.Find(p.here.status.NamesakeSides, func(n api.Namesake) bool { return n.Site == at.Site })
@@ -108,12 +115,13 @@ func (g Goal) namesakeSplit(p *pair) *api.Split {
 	return overview.NamesakeSplit(p.name, n, p.namesakeOrder(), followsPrimary)
 }
 
-// decideNamesake leaves the choice to the operator, because no promotion orders two unrelated directories.
+// decideNamesake returns the obstacle for a directory if another site has an unrelated directory of the same name. The
+// operator must choose between them, because neither was promoted over the other.
 func (g Goal) decideNamesake(p *pair) decision {
 	s := g.namesakeSplit(p)
 	d := because(Blocked, "site %s has an unrelated directory of the same name; choose one, and the other's images become conflict images", s.Peer)
 	d.namesakes = s
-	if s.Keep == "" {
+	if s.Keep == "" { // neither directory can be recommended
 		return d.try(p.details())
 	}
 	d.remedy = s.Choices[0].Steps

@@ -63,8 +63,9 @@ func (s *side) open() bool {
 
 func (s *side) empty() bool { return s.status.Contents != nil && s.status.Contents.Images == 0 }
 
-// gateways returns the clients that have an image open, or were evicted. It omits a command that writes a guest's record,
-// which serves no guest, and still seems connected just after it was killed.
+// gateways returns the clients of the copy that have an image open, or were evicted. It omits the client with which a
+// command writes a guest's record. That client serves no guest, and still seems connected just after its command was
+// killed.
 func (s *side) gateways() []api.ClientSummary {
 	if s.status.Contents == nil {
 		return nil
@@ -123,7 +124,8 @@ type listing struct {
 	lacksServer bool
 }
 
-// list reads a scope with one request for each host.
+// list returns the directories that one site has in a scope, with their statuses and the state of the site's disks. It
+// needs only one request for each host, however many directories there are.
 func list(ctx context.Context, c *admin.Client, scope admin.Scope) listing {
 	site, err := api.SiteInfo.Call(ctx, c, api.Nothing{})
 	if err != nil {
@@ -160,8 +162,9 @@ func list(ctx context.Context, c *admin.Client, scope admin.Scope) listing {
 	return l
 }
 
-// fullLog describes the disk that is too full for a site to record any change, if there is one. It asks the site's NATS
-// server only if no node has room, because a single server answers, and a cluster can do without that server.
+// fullLog returns a description of the disk that is too full for a site's NATS to record any change, or "". It asks the
+// NATS server only if no node has room. The answer comes from a single server, and a cluster in which other nodes have
+// room can do without that server.
 func fullLog(ctx context.Context, site api.Target, disks map[string]api.Disk) string {
 	for _, d := range disks {
 		if (diskspace.Store{Free: d.FreeBytes, Reserve: d.ReserveBytes}).Admits(diskspace.Recovery) {
@@ -172,17 +175,18 @@ func fullLog(ctx context.Context, site api.Target, disks map[string]api.Disk) st
 	return info.FullDisk
 }
 
-// read reads one directory.
+// read returns one site's copy of a directory with its status, or the zero value if the site has no such directory.
 func read(ctx context.Context, c *admin.Client, name events.DirectoryName) (side, error) {
 	d, err := c.Resolve(ctx, name)
 	if err != nil {
 		return side{}, fault.Ignore(fault.NotFound, err)
 	}
-	status, _ := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{}) // without it the copy is not open
+	status, _ := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{}) // without a status, the copy counts as not open
 	return side{Directory: d, status: status, readAt: time.Now()}, nil
 }
 
-// observe looks at all sites. It fails only if this one does not answer.
+// observe reads the scope's directories at this site and at its peers, and stores the result in m.view. A peer that
+// does not answer is recorded as silent, and is no error.
 func (m *Move) observe(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout())
 	defer cancel()
@@ -212,8 +216,8 @@ func (m *Move) observe(ctx context.Context) error {
 	return m.observeNamesakes(ctx)
 }
 
-// checkQuorum fails a dry run at a site without a quorum, whose nodes answer with what they knew last. A real run waits for
-// the quorum.
+// checkQuorum returns an error if this is a dry run and this site has no quorum. The nodes of such a site answer with
+// what they knew last, so the dry run could wrongly pass. A real run waits for the quorum instead.
 func (m *Move) checkQuorum(ctx context.Context) error {
 	if !m.DryRun {
 		return nil
@@ -227,7 +231,8 @@ func (m *Move) checkQuorum(ctx context.Context) error {
 	return nil
 }
 
-// observeMirroring finds the sites at which mirroring of the pool is off. A forced move needs none.
+// observeMirroring records at which sites the mirroring of the pool is turned off. It does nothing in a forced move,
+// which needs no mirroring.
 func (m *Move) observeMirroring(ctx context.Context) {
 	if m.Force {
 		return
@@ -244,7 +249,8 @@ func (m *Move) observeMirroring(ctx context.Context) {
 	}
 }
 
-// fetchAvailable returns what this site sees of its peers. A forced move can do without that.
+// fetchAvailable returns the directories that this site sees at its peers. A forced move can do without them, so if the
+// request fails there, every peer is listed as unreachable and no error is returned.
 func (m *Move) fetchAvailable(ctx context.Context) (api.Available, error) {
 	available, err := api.MirrorAvailable.Call(ctx, m.Here, api.PoolFilter{Pool: m.Scope.Pool})
 	if err == nil || !m.Force {
@@ -254,7 +260,9 @@ func (m *Move) fetchAvailable(ctx context.Context) (api.Available, error) {
 	return api.Available{Directories: lists.Map(m.peers, silent)}, nil
 }
 
-// combine pairs the directories of the sites. theirs has the listing of each peer that has a client.
+// combine matches the directories of all sites by path. Each resulting pair has this site's copy and the copy of the
+// peer that matters most, usually the primary. ours is this site's listing. theirs has a listing for each peer, which
+// is empty if the move has no access to that peer (no client). available is what this site itself sees of its peers.
 func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, available api.Available) view {
 	pairs := map[string]*pair{}
 	silent := ""
@@ -350,11 +358,13 @@ func (p *pair) rank(s *side) int {
 	return rankReplica
 }
 
-// consider makes a peer's copy the other side, unless the pair has one that matters more. If the copy that loses also takes
-// writes, its site becomes the rival.
+// consider records the copy s of the peer at. It makes s the pair's other side (p.there) if s matters more for the move
+// than the present other side. If the copy that is not chosen takes writes too, its site is recorded as the rival, a
+// second primary.
 func (p *pair) consider(at *peer, s side) {
 	p.copies[at] = s
-	// Of a namesake, its primary matters, not its replica.
+	// If the other side so far is unrelated to the directory here, a primary is preferred to it, because the primary
+	// of a namesake matters more than its replica.
 	overNamesake := p.rank(&p.there) == rankUnrelated && s.primary() && !s.drill()
 	if p.rank(&s) > p.rank(&p.there) || overNamesake {
 		p.peer, at = at, p.peer

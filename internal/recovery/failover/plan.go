@@ -30,7 +30,8 @@ type Plan struct {
 // Refused reports whether the move is to change nothing.
 func (p Plan) Refused() bool { return p.Err != nil && !p.Urgent }
 
-// Check looks at the sites until it knows each directory's step. It changes nothing.
+// Check looks at the sites until it knows each directory's next step, and returns the plan that the operator confirms.
+// It changes nothing at the sites. Obstacles are returned in the plan's Err, and not as the error.
 func (m *Move) Check(ctx context.Context) (Plan, error) {
 	if err := m.checkQuorum(ctx); err != nil {
 		return Plan{}, err
@@ -69,6 +70,7 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 	var steps, dangers Remarks
 	for _, t := range m.tasks {
 		name := t.name.String()
+		// Remember whether the plan gives up this directory's history here. --discard may delete only what is announced.
 		m.announced[t.name] = t.resyncs()
 		if t.resyncs() && m.cancels(t.pair) {
 			steps.Add(name, "cancel the resync, to free its space")
@@ -86,6 +88,7 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 		}
 	}
 
+	// Promotions are urgent, and go ahead despite other obstacles, because guests are waiting for them.
 	plan := Plan{Report: m.report(true), Steps: steps, Dangers: dangers, Urgent: len(m.at(Promote, Force)) > 0}
 	for _, c := range m.carries {
 		plan.addChores(c)
@@ -101,9 +104,14 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 	return plan, nil
 }
 
-// lookUntilKnown turns what stays unknown into obstacles. It does not keep the guests of a demoted directory waiting:
-// the rounds check the rest before they demote anything. A dry run has no rounds, so it also waits for what is stalled.
+// lookUntilKnown looks at the sites repeatedly until the next step of each directory is known. If a step is still
+// unknown after m.Timeout without progress, it becomes an obstacle.
+//
+// A real fail-over stops looking as soon as a demoted directory only needs its promotion, because its guests are
+// waiting. The run checks the other directories again before it demotes any of them. A dry run has no such later check,
+// so it also waits for replicas that show no sign of catching up (stalled).
 func (m *Move) lookUntilKnown(ctx context.Context) error {
+	// An obstacle is not certain until two looks in a row have seen it.
 	unknown := func(t *task) bool { return t.step == Unknown || (t.step == Blocked && !t.blocked()) }
 	unsure := func(t *task) bool { return unknown(t) || (m.DryRun && t.stalled && !t.wasReady) }
 	for since := time.Now(); time.Since(since) < m.Timeout; {
@@ -158,7 +166,7 @@ func (m *Move) nothingFound() error {
 	}
 }
 
-// intention describes all that is going to happen to a directory.
+// intention describes, for the plan, all that the move is going to do to a directory. discard is true with --discard.
 func (t *task) intention(discard bool) string {
 	from := t.peer.Site
 	switch t.step {
@@ -194,12 +202,14 @@ func (t *task) intention(discard bool) string {
 	}
 }
 
-// danger says what a step gives up that guests may be using.
+// danger returns the warning that the operator must confirm if the directory's step gives up writes that guests may
+// depend on, or "". discard is true with --discard.
 func (t *task) danger(discard bool) string {
 	sides := t.here.status.Sides()
 	switch {
 	case discard && t.resyncs():
 		return t.discardDanger()
+	// Better is another site's copy that has more than the copy here.
 	case t.step == Force && t.others.Better.IsPassive():
 		return admin.MoreAtText(t.others.Better.Site)
 	case t.step == Force && t.leavesPrimary():
@@ -231,7 +241,7 @@ func (m *Move) noteSettings(t *task) {
 		m.notes.Add(name, "a delayed replica applies all that it holds back when it is promoted")
 	}
 	switch {
-	case m.Force && t.here.WhenAway != "":
+	case m.Force && t.here.WhenAway != "": // only a synchronous directory has this setting
 		m.notes.Add(name, "synchronous mirroring is degraded until a replica returns")
 	case m.Force:
 	case t.peer.client == nil:
@@ -242,8 +252,9 @@ func (m *Move) noteSettings(t *task) {
 	}
 }
 
-// inspect notes the local images and the direct NBD clients, which no report has. It returns the bytes of each directory
-// that has to be copied.
+// inspect asks the hosts for two things that their statuses lack, and adds notes on them to the plan: local images,
+// which begin empty here, and NBD clients without a gateway, which get disconnected. It returns the size in bytes of
+// each directory that has to be copied to this site.
 func (m *Move) inspect(ctx context.Context) map[*task]uint64 {
 	sizes := map[*task]uint64{}
 	bySite := map[*admin.Client][]api.Directory{}
@@ -285,7 +296,8 @@ func (m *Move) sources() []*peer {
 	})
 }
 
-// planCarries plans what has to be carried over from the other sites along with the directories, and describes it.
+// planCarries plans which settings, such as the schedules of trees, must be carried over from the other sites along
+// with the directories. It stores these plans in m.carries, and returns lines that describe them.
 func (m *Move) planCarries(ctx context.Context) (lines []string) {
 	for _, p := range m.sources() {
 		for _, scope := range m.movedScopes() {

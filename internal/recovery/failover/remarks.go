@@ -57,8 +57,9 @@ func (r *Remark) offer(line hints.Line) {
 // Remarks has each text once.
 type Remarks []Remark
 
-// Add adds a name and a command to the remark with a text. The steps make one command. An empty text adds nothing, and
-// an empty name or command is left out.
+// Add records that a text applies to the named directory or image. Remarks with the same text are merged into one that
+// has several names. The steps together form one command line, which the remark offers. If text is empty, Add does
+// nothing. name and steps may be empty.
 func (all *Remarks) Add(name, text string, steps ...hints.Step) {
 	if text == "" {
 		return

@@ -14,7 +14,9 @@ import (
 // ended reports whether the copy is a replica whose primary has removed the directory.
 func (s *side) ended() bool { return s.Ended != nil || s.status.Ending }
 
-// decideEnded is for a name that an ended replica has, here or at the other site. No move revives an ended replica.
+// decideEnded returns the next step if the copy here or at the other site is an ended replica, a replica whose primary
+// has removed the directory. No move revives an ended replica. If the other site is primary of a new directory with
+// that name, the new directory is moved.
 func (g Goal) decideEnded(p *pair) decision {
 	switch {
 	case p.here.primary():
@@ -28,7 +30,8 @@ func (g Goal) decideEnded(p *pair) decision {
 }
 
 // hasLostItsPrimary reports whether the copy here takes no writes, and no site is left from which a move could take the
-// directory. Replicas elsewhere may be in the middle of a switch, unless this site was replaced.
+// directory. A live replica at another site normally counts as such a site, because it may be in the middle of becoming
+// primary. If this site was replaced, only a site that takes writes counts.
 func (p *pair) hasLostItsPrimary() bool {
 	for _, s := range p.copies {
 		related := s.exists() && !s.ended() && !unrelated(&p.here, &s)
@@ -39,8 +42,9 @@ func (p *pair) hasLostItsPrimary() bool {
 	return p.here.status.History != "" && !p.here.takesWrites()
 }
 
-// observeRemovals finds the directories whose primary has recorded their removal. It asks the other sites itself, because
-// this one may just have started, or run an earlier release.
+// observeRemovals finds the directories that have no primary because their primary has removed them, and records the
+// removal in their pairs. It asks the other sites directly, because this site may not know of a removal if it has just
+// started or runs an earlier release.
 func (m *Move) observeRemovals(ctx context.Context) {
 	if m.Force || m.view.silent != "" {
 		return
@@ -55,7 +59,7 @@ func (m *Move) observeRemovals(ctx context.Context) {
 		removals, _ := api.Removals(ctx, at.client, filter) // without a record, the directory is an obstacle
 		for i, p := range orphans {
 			_, hasCopy := p.copies[at]
-			replacement := cmp.Or(p.here.status.Replaced, &api.Replacement{}) // for a replica, a removal of any time counts
+			replacement := cmp.Or(p.here.status.Replaced, &api.Replacement{}) // with an empty replacement, a removal at any time counts
 			p.removal = cmp.Or(p.removal, replacement.RemovalAmong(removals, histories[i], hasCopy))
 		}
 	}
@@ -75,7 +79,9 @@ func (g Goal) revives() bool {
 	return keepsOurs && namesEachDirectory
 }
 
-// decideRemoved is for a directory that another site has removed. The copy here may be the last of its data.
+// decideRemoved returns the step for a directory that another site has removed. The copy here may be the last of its
+// data, so it is left as it is. The directory is skipped, unless a guest of the recovery plan needs it, which blocks
+// the move.
 func decideRemoved(p *pair) decision {
 	if p.isNeeded {
 		return because(Blocked, "site %s has removed it, but a guest of the plan needs it", p.removal.Site)
@@ -83,7 +89,9 @@ func decideRemoved(p *pair) decision {
 	return because(Skip, "site %s has removed it; the copy here stays as it is, and `status` names the choices", p.removal.Site)
 }
 
-// offerWaysPastRemovals is for the removed directories that stop a move, because guests need them.
+// offerWaysPastRemovals adds advice to left if the move is blocked by directories that another site has removed, but
+// that guests of the recovery plan need. The operator can move only the other directories, or revive a removed
+// directory from the copy here.
 func (m *Move) offerWaysPastRemovals(left *Remarks) {
 	stops := func(t *task) bool { return t.isNeeded && t.step == Blocked }
 	if m.count(stops) == 0 {
@@ -105,12 +113,13 @@ func (m *Move) offerWaysPastRemovals(left *Remarks) {
 	}
 }
 
-// noteRemovals names the directories that one site has removed, and that a fail-back keeps because another still had them.
+// noteRemovals adds a note for each directory that one site has removed, but that a fail-back keeps because another
+// site is still its primary.
 func (m *Move) noteRemovals(ctx context.Context) {
 	if !m.Back || m.view.silent != "" {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/6) // the plan needs the rest
+	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/6) // the other checks need the rest of the time
 	defer cancel()
 	m.noteRemovalsAt(ctx, m.Here, m.Scope.Pool, func(t *task) (side, side) { return t.here, t.there })
 	for _, at := range m.peers {
@@ -120,8 +129,9 @@ func (m *Move) noteRemovals(ctx context.Context) {
 	}
 }
 
-// noteRemovalsAt is noteRemovals for one site. sides returns that site's copy of a directory, and the other one. It skips
-// a directory of which the site is primary again, because that removal belongs to an earlier outage.
+// noteRemovalsAt adds a note for each directory that the given site has removed, but that a fail-back keeps because it
+// is primary elsewhere. sides returns that site's copy of a directory, and the copy to compare it with. A directory of
+// which the site is primary again is skipped, because its removal belongs to an earlier outage.
 func (m *Move) noteRemovalsAt(ctx context.Context, site *admin.Client, pool string, sides func(*task) (own, other side)) {
 	var histories []string
 	for _, t := range m.tasks {

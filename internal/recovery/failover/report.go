@@ -78,7 +78,8 @@ type Gateway struct {
 	LostWrites bool `json:"lost_writes,omitempty"`
 }
 
-// settle waits for the gateways and for the other site to follow, so that the report can tell whether they have.
+// settle waits after the switch until the gateways have come to this site and have resent their writes, and until the
+// former primary follows this site. It gives up after a timeout, and the report then says what is still missing.
 func (m *Move) settle(ctx context.Context) {
 	recovers := func(t *task) bool { return t.step == Done && t.here.status.Recovery != nil }
 	pending := func(t *task) bool {
@@ -107,10 +108,11 @@ func (m *Move) settle(ctx context.Context) {
 func (t *task) awaitsFollowers() bool {
 	isAway := func(c api.ClientSummary) bool { return !t.connected(c) }
 	wasConnectedAndIsAway := func(c api.ClientSummary) bool { return c.State == api.ClientConnected && isAway(c) }
+	// expected has the gateways that used the directory at the other site before the switch.
 	if slices.ContainsFunc(t.expected, wasConnectedAndIsAway) {
 		return true
 	}
-	// Without a client, the move has not seen which gateways were connected at the other site.
+	// Without access to the other site (no client), the move has not seen which gateways were connected there.
 	if t.peer.client == nil && slices.ContainsFunc(t.here.gateways(), isAway) {
 		return true
 	}
@@ -123,9 +125,10 @@ func (t *task) connected(c api.ClientSummary) bool {
 	return !open || now.State == api.ClientConnected
 }
 
-// followed reports whether the other site has a replica of what is primary here.
+// followed reports whether the other site has a replica that follows the directory, which is now primary here.
 func (t *task) followed() bool {
-	// A new primary assumes that the old one follows, so its list of replicas counts only once the other site has its tag.
+	// A new primary lists the former primary as a replica before that site really follows. The list therefore counts
+	// only once the other site's copy has reached the new primary's tag.
 	theirs := &t.there.status
 	if t.there.open() && theirs.State != stateResync && theirs.Position.Position.Tag() != t.here.status.Tag {
 		return false
@@ -136,7 +139,9 @@ func (t *task) followed() bool {
 	})
 }
 
-// finish protects what has moved, and reports. failure is why the rounds have ended early, or nil.
+// finish ends a move and returns its report. For the directories that have moved, it carries over settings such as
+// schedules, and has the former primary's site mirror new directories from now on. failure is the error with which the
+// move has ended early, or nil. It also runs after ctx has ended.
 func (m *Move) finish(ctx context.Context, failure error) (Report, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), m.Timeout)
 	defer cancel()
@@ -153,7 +158,7 @@ func (m *Move) finish(ctx context.Context, failure error) (Report, error) {
 		return r, failure
 	}
 
-	if m.Force { // Check has left this out
+	if m.Force { // a forced move has not planned these settings, so as not to delay its promotions
 		m.planCarries(ctx)
 	}
 	for _, c := range m.carries {
@@ -170,6 +175,7 @@ func (m *Move) finish(ctx context.Context, failure error) (Report, error) {
 	return r, failure
 }
 
+// addChores adds to the report what the operator must still do by hand to carry settings over from another site.
 func (r *Report) addChores(c admin.Carry) {
 	for _, chore := range c.Left {
 		left := r.Left.of(chore.Text)
@@ -179,8 +185,9 @@ func (r *Report) addChores(c admin.Carry) {
 	}
 }
 
-// followTrees makes the other site follow the trees that this site follows within the scope, so that a directory which
-// is created here from now on gets a replica.
+// followTrees makes the peer p mirror the directory trees that this site mirrors within the scope, so that a directory
+// that is created here from now on gets a replica there. If that cannot be done, it adds the command for the operator
+// to left.
 func (m *Move) followTrees(ctx context.Context, p *peer, left *Remarks) {
 	for _, tree := range treesWithin(m.Scope, m.view.trees) {
 		there := p.scopeOf(tree)
@@ -200,7 +207,8 @@ func follow(ctx context.Context, at *admin.Client, root events.DirectoryName) er
 	return api.MirrorFollow.Do(ctx, at, api.Track{DirectoryName: root})
 }
 
-// treesWithin returns the parts of a scope that are followed as trees.
+// treesWithin returns the parts of a scope that a site mirrors as whole trees. followed lists all trees that the site
+// mirrors.
 func treesWithin(scope admin.Scope, followed []api.Tree) (trees []admin.Scope) {
 	if scope.Tree && covers(followed, scope.DirectoryName) {
 		return []admin.Scope{scope}
@@ -213,7 +221,8 @@ func treesWithin(scope admin.Scope, followed []api.Tree) (trees []admin.Scope) {
 	return trees
 }
 
-// report describes each directory, and what is left for the operator. With planned, the results are predictions.
+// report describes the result for each directory, and what is left for the operator to do. If planned is true, the move
+// has not run yet, and the results are predictions.
 func (m *Move) report(planned bool) Report {
 	r := Report{Site: m.site, Scope: m.Scope.String(), Notes: m.notes, Left: Remarks{}}
 	for _, d := range m.kept {
@@ -233,7 +242,7 @@ func (m *Move) report(planned bool) Report {
 				nothingLost := !m.Force && !mayHaveDiscarded && !o.NewConflicts
 				o.Lost = cmp.Or(t.lost, &admin.Loss{Known: nothingLost})
 			}
-			if t.here.primary() { // else this site has not answered since the promotion
+			if t.here.primary() { // otherwise the status here is from before the promotion
 				m.leaveForGuests(t, o, &r.Left)
 				m.leaveForSites(t, &r.Left)
 				m.leaveForThirdSites(t, &r.Left)
@@ -248,7 +257,7 @@ func (m *Move) report(planned bool) Report {
 			o.Reason = t.why
 		case Refused, NotMoved, RolledBack, NoPrimary:
 			_, o.Reason = t.cause()
-			if t.namesakes != nil { // its choices follow
+			if t.namesakes != nil { // offerChoices adds the commands below
 				r.Left.Add(o.Directory, o.Reason)
 			} else {
 				r.Left.Add(o.Directory, o.Reason, t.remedy...)
@@ -281,7 +290,8 @@ func (t *task) expectedLoss() *admin.Loss {
 	}
 }
 
-// result returns what has become of the directory. With planned, nothing has been done to it yet.
+// result returns what has become of the directory in the move. If planned is true, the move has not run yet, and the
+// result is a prediction.
 func (t *task) result(planned bool) Result {
 	demotedByThisMove := t.demoted && !t.here.primary()
 	primaryNowhere := !t.here.primary() && !t.there.primary()
@@ -308,7 +318,8 @@ func (t *task) result(planned bool) Result {
 	return NotMoved
 }
 
-// gateways describes the directory's gateways at this site. It omits an evicted one whose guests get no errors.
+// gateways describes the directory's gateways at this site, for the report. It omits an evicted gateway unless its
+// guests get I/O errors.
 func (t *task) gateways() []Gateway {
 	failing := overview.FailingClients(t.here.status.ClientsStatus)
 	superseded := func(c api.ClientSummary) bool { return c.State == api.ClientEvicted && !failing[c.ID] }
@@ -319,7 +330,8 @@ func (t *task) gateways() []Gateway {
 	})
 }
 
-// leaveForGuests lists what the guests of a directory that is primary here still need.
+// leaveForGuests adds to left, the operator's to-do list, what the guests of a directory that is now primary here still
+// need. It covers gateways that have lost writes or have not come to this site, and conflict images.
 func (m *Move) leaveForGuests(t *task, o Outcome, left *Remarks) {
 	clients := hints.Here("client", "list", m.Scope.String())
 	for _, g := range o.Gateways {
@@ -345,8 +357,10 @@ func (m *Move) leaveForGuests(t *task, o Outcome, left *Remarks) {
 	}
 }
 
-// leaveForSites lists what a directory that is primary here needs to be protected again.
+// leaveForSites adds to left, the operator's to-do list, what a directory that is now primary here needs to have a
+// replica at the former primary's site again. The first case that applies gives the advice.
 func (m *Move) leaveForSites(t *task, left *Remarks) {
+	// lost is the silent site from which a forced move has taken the directory, or nil.
 	lost := m.lostPeer(t)
 	former := cmp.Or(lost, t.peer)
 	name := t.name.String()
@@ -380,6 +394,7 @@ func (m *Move) leaveForSites(t *task, left *Remarks) {
 			left.Add(name, "site "+t.peer.Site+" has another history, and does not follow this site", t.peer.place().Step("status"))
 		}
 	case t.followed(): // nothing is left to do
+	// The replica there has diverged only by following a third site.
 	case t.there.strayed() && t.sent != Overrule:
 		m.leaveResync(t, t.peer, left)
 	case t.replacedThere() && m.comesBack: // a fail-back of the scope would undo this one

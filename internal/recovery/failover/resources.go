@@ -11,7 +11,8 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// nodes returns the nodes that have a copy. For a directory that is not placed yet, that is one without a name.
+// nodes returns the names of the nodes that have a copy. For a directory that is not placed yet, it returns one empty
+// name.
 func (s *side) nodes() []string {
 	if s.Cluster == nil || len(s.Cluster.Nodes) == 0 {
 		return []string{s.Node}
@@ -19,7 +20,8 @@ func (s *side) nodes() []string {
 	return lists.Map(s.Cluster.Nodes, func(m api.Member) string { return m.Node })
 }
 
-// checkMirroring returns d, unless this site has to follow the other for that step, and cannot.
+// checkMirroring returns the decision d, or an obstacle if d's step needs this site to follow the other site, and
+// mirroring of the pool is off at either site.
 func (g Goal) checkMirroring(p *pair, d decision) decision {
 	mustFollow := slices.Contains([]Step{Add, Yield, Resync, Wait, Switch}, d.step) || (d.step == Unknown && p.there.primary())
 	switch {
@@ -33,7 +35,8 @@ func (g Goal) checkMirroring(p *pair, d decision) decision {
 	return d
 }
 
-// checkNodes returns d, unless this site lacks the nodes for that step.
+// checkNodes returns the decision d if this site has the nodes that d's step needs. Otherwise, it returns an obstacle,
+// or a wait if the standbys only have to be filled first.
 func checkNodes(p *pair, d decision) decision {
 	cluster := p.here.Cluster
 	resyncs := d.step == Yield || d.step == Resync
@@ -50,15 +53,17 @@ func checkNodes(p *pair, d decision) decision {
 			as(fault.NotReady).try(hints.Here("cluster", "status", p.target()))
 	case d.step == Switch && p.standbys.lacking > 0:
 		d = because(Wait, "too few of its masters here have a whole copy").try(hints.Here("cluster", "status", p.target()))
+		// If no standby reports progress, nothing shows that the wait will end.
 		d.stalled = p.standbys.copied == 0
 	}
 	return d
 }
 
-// checkLogSpace returns d, unless a site has no space to record the change of roles to which d leads. A real run tries the
-// promotion of a demoted directory all the same, because its failure gives the directory back to the other site.
+// checkLogSpace returns the decision d, or an obstacle if a site's NATS has no disk space to record the change of roles
+// to which d leads. A real run still tries to promote a directory that is already demoted, because a failed promotion
+// gives the directory back to the other site.
 func (g Goal) checkLogSpace(p *pair, d decision) decision {
-	planning := g.announced == nil
+	planning := g.announced == nil // announced is set when the plan is complete
 	leadsToSwitch := !g.Force && slices.Contains([]Step{Add, Yield, Resync, Wait}, d.step)
 	switches := d.step == Switch || (planning && leadsToSwitch)
 	changesRoleHere := (switches && !g.Discard) || (d.step == Promote && g.DryRun) || d.step == Force
@@ -74,16 +79,18 @@ func (g Goal) checkLogSpace(p *pair, d decision) decision {
 	return d
 }
 
-// needsCopy reports whether the directory needs space for a whole new copy. A resync keeps the old one for its conflict
-// images.
+// needsCopy reports whether the move needs space at this site for a whole new copy of the directory. That is so for a
+// new replica, and for a resync, which keeps the old copy for its conflict images. A primary that is demoted here
+// (Yield) needs a resync only if it has writes of its own.
 func (t *task) needsCopy() bool {
 	lost := givenUp(t.pair, Resync)
 	mayHaveOwnWrites := !lost.Known || lost.Entries > 0
 	return t.step == Add || t.step == Resync || (t.step == Yield && mayHaveOwnWrites)
 }
 
-// checkSpace blocks the directories that have to be copied, unless all of them fit, at each node and in all. sizes has
-// the bytes of their new copies, and freed those of the old ones that are discarded.
+// checkSpace blocks all directories that have to be copied to this site, unless the new copies fit, both at each node
+// and at the site as a whole. sizes has the bytes of each new copy, and freed has the bytes of each old copy that
+// --discard deletes. If a new copy fits only after its old copy is deleted, the directory is marked as tight.
 func (m *Move) checkSpace(sizes, freed map[*task]uint64) {
 	const site = "" // the key of the site's total, and the node of a directory that is not placed yet
 	needed := map[string]uint64{}
@@ -94,7 +101,7 @@ func (m *Move) checkSpace(sizes, freed map[*task]uint64) {
 		room[site] += room[node]
 	}
 	for t := range freed {
-		if staged := t.here.resync().Cur; staged > 0 { // the move cancels that resync first
+		if staged := t.here.resync().Cur; staged > 0 { // the move cancels the running resync, which frees what it has copied
 			room[t.here.Node] += staged
 			room[site] += staged
 		}
@@ -126,7 +133,8 @@ func (m *Move) checkSpace(sizes, freed map[*task]uint64) {
 			spare := min(free-needed[node], room[site]-needed[site])
 			return known && overlap > spare
 		})
-		// The sizes are estimates. Without this, a resync that has not fitted could be planned again and again.
+		// The sizes are only estimates, so a resync that has really run out of space counts as tight too. Otherwise, the
+		// same resync could be planned again and again.
 		if t.here.resyncLacksSpace() && (len(t.here.nodes()) == 1 || len(m.abandoned) == 1) {
 			t.tight = true
 		}

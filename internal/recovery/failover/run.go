@@ -157,7 +157,8 @@ func New(ctx context.Context, cfg Config) (*Move, error) {
 	return m, m.connect(ctx)
 }
 
-// withPeerTimeout keeps a forced move from waiting for a dead site.
+// withPeerTimeout returns the context for a request to another site. In a forced move, the context ends after
+// forcedPeerTimeout, so that the move does not wait for a dead site.
 func (m *Move) withPeerTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if m.Force {
 		return context.WithTimeout(ctx, forcedPeerTimeout)
@@ -200,7 +201,8 @@ func (m *Move) identify(ctx context.Context, c *admin.Client) (api.Site, error) 
 	}
 }
 
-// connect gives each peer the first client that leads to it.
+// connect finds an operator's connection (a client) to each peer. It tries m.From and then the candidates from m.Find,
+// and keeps the first that leads to the peer's site. A peer for which there is none stays without a client.
 func (m *Move) connect(ctx context.Context) error {
 	if m.From != nil {
 		site, err := m.identify(ctx, m.From)
@@ -236,7 +238,8 @@ func (m *Move) connect(ctx context.Context) error {
 			continue
 		}
 
-		// Note the addresses of the peer's other peers. Without them, more gateways count as refused.
+		// Note the addresses of the peer's other peers. A gateway that one of those sites refuses can still come here. If
+		// the request fails, such a gateway counts as an obstacle.
 		asking, cancel := m.withPeerTimeout(ctx)
 		theirs, _ := api.PeerList.Call(asking, p.client, api.Pool{Pool: p.scopeOf(m.Scope).Pool})
 		cancel()
@@ -258,16 +261,21 @@ func (m *Move) Close() {
 	}
 }
 
-// requestTimeout leaves time to repeat a request whose site has died.
+// requestTimeout returns the timeout of one request. It is half of the move's timeout, which leaves time to repeat a
+// request that was not answered.
 func (m *Move) requestTimeout() time.Duration { return m.Timeout / 2 }
 
-// look observes the sites and decides each directory's step. It reports whether any has made progress.
+// look reads the state of all sites, and decides each directory's next step. It reports whether any directory has made
+// progress since the last look.
 func (m *Move) look(ctx context.Context) (progress bool, err error) {
 	if err := m.observe(ctx); err != nil {
 		return false, err
 	}
+	// The decisions depend on two facts about the whole scope: whether this fail-back has ever seen the other site
+	// promoted over this one, and whether guests may use this site's side of a split brain.
 	m.comesBack = m.comesBack || (m.Back && slices.ContainsFunc(m.view.pairs, promotedOver))
 	m.usedHere = slices.ContainsFunc(m.view.pairs, func(p *pair) bool { return !m.Omits(p.name) && p.splitIsUsedHere() })
+	// While the plan is being made, choose the running resyncs that --discard cancels to free space.
 	if m.Discard && m.announced == nil {
 		m.abandoned = crowdingResyncs(m.view.pairs)
 	}
@@ -278,7 +286,7 @@ func (m *Move) look(ctx context.Context) (progress bool, err error) {
 		m.byPath[p.name.Path] = t
 		tasks = append(tasks, t)
 		contested := p.there.takesWrites() && p.there.open() && !unrelated(&p.here, &p.there)
-		if t.from != nil && p.here.takesWrites() && !contested { // it has moved, whatever else a third site has
+		if t.from != nil && p.here.takesWrites() && !contested { // it has moved here, so keep comparing it with the site that it came from
 			p.peer = t.from
 			p.there = p.copies[t.from]
 		}
@@ -286,7 +294,7 @@ func (m *Move) look(ctx context.Context) (progress bool, err error) {
 			progress = true
 		}
 	}
-	for _, t := range m.tasks { // what only a silent site has is still to be moved
+	for _, t := range m.tasks { // keep the directories that are missing only because their site does not answer
 		if m.view.silent != "" && !t.here.exists() && !slices.Contains(tasks, t) {
 			tasks = append(tasks, t)
 		}
@@ -296,12 +304,14 @@ func (m *Move) look(ctx context.Context) (progress bool, err error) {
 	return progress, nil
 }
 
-// update takes in a round's result, and reports whether that is progress.
+// update stores a directory's newly observed state p and the decision d about it. It reports whether the directory has
+// made progress, which restarts the move's timeout.
 func (t *task) update(p *pair, d decision) (progress bool) {
 	switched := t.demoted || t.sent == Promote || t.sent == Switch || t.step == Done
 	if d.passing && p.here.takesWrites() && switched { // the other site went silent after the switch
 		d = decision{step: Done}
 	}
+	// Filling the standbys counts as progress.
 	progress = t.pair != nil && p.standbys.copied > t.standbys.copied
 
 	t.pair = p
@@ -347,7 +357,8 @@ func (t *task) update(p *pair, d decision) (progress bool) {
 	return progress
 }
 
-// lower keeps the least of some numbers of bytes, and reports whether this one is the least so far. It ignores zero.
+// lower stores bytes in *least and returns true if bytes is less than the least value so far. A *least of zero means
+// that there is no value yet, and a bytes of zero is ignored.
 func lower(least *uint64, bytes uint64) bool {
 	if bytes == 0 || (*least != 0 && bytes >= *least) {
 		return false
@@ -363,9 +374,9 @@ func (m *Move) at(steps ...Step) []*task {
 	return slices.DeleteFunc(slices.Clone(m.tasks), func(t *task) bool { return t.failed() || !slices.Contains(steps, t.step) })
 }
 
-// Run carries the move out, and returns the state in which it has left each directory, also with an error. If Check has
-// found obstacles, it only promotes what is demoted already, because guests wait for that. When ctx ends, it completes
-// the switches that have begun.
+// Run carries the move out, and returns the state in which it has left each directory, even with an error. If
+// [Move.Check] has found obstacles, Run promotes only the directories that are already demoted, because their guests
+// are waiting. When ctx ends, it completes the switches that have begun.
 func (m *Move) Run(ctx context.Context) (Report, error) {
 	err := m.rounds(ctx, (*task).ended)
 	if err == nil {
@@ -374,7 +385,9 @@ func (m *Move) Run(ctx context.Context) (Report, error) {
 	return m.finish(ctx, err)
 }
 
-// rounds repeats until every directory has reached a state, or none makes progress.
+// rounds repeatedly sends the requests for the directories' next steps and looks at the sites again, until reached is
+// true for every directory. It fails if nothing makes progress for the timeout. Unless the move is forced, it also
+// fails if a directory meets an obstacle before the switching has begun.
 func (m *Move) rounds(ctx context.Context, reached func(*task) bool) (err error) {
 	if !m.Force && m.count((*task).blocked) > 0 {
 		m.perform(ctx, m.at(Promote), admin.ConcurrentCallsMax)
@@ -404,7 +417,7 @@ func (m *Move) rounds(ctx context.Context, reached func(*task) bool) (err error)
 			lastProgress = time.Now()
 		}
 		timeout := m.Timeout
-		if len(m.asked) > 0 {
+		if len(m.asked) > 0 { // the operator was asked to run commands at another site
 			timeout = max(timeout, m.OperatorTimeout)
 		}
 		if time.Since(lastProgress) > timeout {
@@ -413,7 +426,9 @@ func (m *Move) rounds(ctx context.Context, reached func(*task) bool) (err error)
 	}
 }
 
-// act sends the requests of one round, the most urgent first. It reports whether a directory has got further.
+// act sends the requests for the directories' next steps, the most urgent first: promotions, then preparations such as
+// resyncs, and then switches of the primary. Switches begin only when every directory has been ready for its switch. It
+// reports whether a directory has got further.
 func (m *Move) act(ctx context.Context) (acted bool) {
 	m.switching = m.switching || m.Force || m.count((*task).prepared) == len(m.tasks)
 	m.showProgress()
@@ -421,15 +436,16 @@ func (m *Move) act(ctx context.Context) (acted bool) {
 	preparations := append(m.at(Add, Yield, Overrule), m.dueResyncs()...)
 	acted = m.perform(ctx, preparations, admin.ConcurrentCallsMax) || acted
 	m.askOperator()
-	if m.switching && len(m.at(Promote)) == 0 { // what keeps one from being promoted may hit the next too
+	if m.switching && len(m.at(Promote)) == 0 { // while a demoted directory awaits promotion, demote no more: they could fail too
 		direct := slices.DeleteFunc(m.at(Switch), func(t *task) bool { return t.peer.client == nil })
 		acted = m.perform(ctx, direct, switchesMax) || acted
 	}
 	return acted
 }
 
-// prepared reports whether the other directories need not wait for this one. Busy replicas may never lag by little at
-// the same moment, so it is enough that each has done so once.
+// prepared reports whether the directory is ready for the switching to begin, so that the other directories need not
+// wait for it. Busy replicas may never all have a small lag at the same moment, so it is enough that each replica has
+// had a small lag once.
 func (t *task) prepared() bool {
 	caughtUpOnce := t.step == Wait && t.wasReady
 	return t.step == Done || t.step == Skip || t.step == Switch || caughtUpOnce
@@ -447,8 +463,9 @@ func (m *Move) showProgress() {
 	}
 }
 
-// perform takes the next step of some directories. It begins no more once a site has stopped answering, or a switch has
-// failed after its demotion. It reports whether any directory has got further.
+// perform takes the next step of each of the given directories, with at most concurrent steps at a time. It begins no
+// further step once a site has stopped answering, or once a switch has demoted a directory and failed to promote it. It
+// reports whether any directory has got further.
 func (m *Move) perform(ctx context.Context, tasks []*task, concurrent int) (acted bool) {
 	var mu sync.Mutex
 	group, begin := errgroup.WithContext(ctx)
@@ -475,17 +492,20 @@ func (m *Move) perform(ctx context.Context, tasks []*task, concurrent int) (acte
 	return acted
 }
 
-// unanswered reports whether an error says nothing about the directory.
+// unanswered reports whether a request has failed without a definite answer, so that it may or may not have taken
+// effect.
 func unanswered(err error) bool {
 	return slices.Contains([]fault.Code{fault.Timeout, fault.NoQuorum, fault.Internal}, fault.CodeOf(err))
 }
 
-// record notes the outcome of the task's step, and reports whether it is new.
+// record notes the outcome of a directory's step. taken is false if the step's requests were not sent. A refusal counts
+// towards attemptsMax, after which the move gives the directory up. It returns true if the step has succeeded and
+// differs from the last successful step.
 func (t *task) record(taken bool, err error) (progress bool) {
 	t.err = err
 	refused := err != nil && !unanswered(err)
 	switch {
-	case t.rolledBack: // its guests have paused once in vain
+	case t.rolledBack: // do not try again: the guests have already paused once for a switch that failed
 		t.attempts = attemptsMax
 	case refused && t.step != Promote && !t.here.Promoting:
 		t.attempts++
@@ -500,14 +520,16 @@ func (t *task) record(taken bool, err error) (progress bool) {
 	return progress
 }
 
-// askOperator passes on, once, what has to be done at the sites without a client.
+// askOperator asks the operator to run the commands that are needed at the sites to which the move has no access (no
+// client). The commands are demotions and resyncs. It asks only once for each directory.
 func (m *Move) askOperator() {
 	for _, p := range m.peers {
 		if p.client != nil {
 			continue
 		}
 		var commands []string
-		// One command for the scope would also demote what is to stay, or is not ready.
+		// One command may demote the whole scope only if every primary there is ready to move. Otherwise, it would also
+		// demote directories that are to stay or are not ready.
 		whole := len(m.asked) == 0 && m.count(func(t *task) bool { return t.there.primary() && !t.wasReady }) == 0
 		for _, t := range m.tasks {
 			command := ""

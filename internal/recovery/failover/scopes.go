@@ -25,7 +25,8 @@ func (g Goal) Omits(name events.DirectoryName) bool {
 	return len(g.Only) > 0 && !slices.ContainsFunc(g.Only, func(text string) bool { return isNamed(name, text) })
 }
 
-// checkOnly refuses a name that matches nothing, because the move would succeed without that directory.
+// checkOnly returns an error if a name given with --only matches no directory. The move would otherwise succeed without
+// moving the directory that the operator meant.
 func (m *Move) checkOnly() error {
 	for _, text := range m.Only {
 		if m.count(func(t *task) bool { return isNamed(t.name, text) }) == 0 {
@@ -35,7 +36,9 @@ func (m *Move) checkOnly() error {
 	return nil
 }
 
-// movedScopes returns the scope, or else the directories of Only: the schedule of a tree would reach the others too.
+// movedScopes returns the scopes whose settings are carried over to this site. That is the move's scope or, with
+// --only, each named directory by itself. A schedule for the whole tree would also apply to the directories that do not
+// move.
 func (m *Move) movedScopes() (scopes []admin.Scope) {
 	if len(m.Only) == 0 {
 		return []admin.Scope{m.Scope}
@@ -48,7 +51,8 @@ func (m *Move) movedScopes() (scopes []admin.Scope) {
 	return scopes
 }
 
-// condense makes the commands of each remark as few as possible, without changing which directories they affect.
+// condense merges the commands that each remark offers into as few commands as possible, for example one for a tree in
+// place of one for each directory. The merged commands affect the same directories.
 func (m *Move) condense(left Remarks) {
 	for i, r := range left {
 		steps := slices.Concat(r.Lines...)
@@ -64,12 +68,12 @@ func (m *Move) paths() []string {
 	return lists.Map(m.tasks, func(t *task) string { return t.name.Path })
 }
 
-// narrowed limits a fail-over or fail-back that is offered for the whole scope, and returns any other step as it is. A
-// fail-back gets only the directories that have failed over, because the rest may be the other site's own guests. Any
-// move keeps to the directories of Only.
+// narrowed limits an advised fail-over or fail-back command that names the move's whole scope to the directories that
+// it should move. Any other command is returned unchanged. A fail-back is limited to the directories that have failed
+// over, because the rest may hold the other site's own guests. Otherwise, the command gets this move's --only.
 func (m *Move) narrowed(step hints.Step) hints.Step {
 	at := directoryIndex(step)
-	if at < 0 || !step.Is("failover", "failback") || step.Has(hints.OnlyFlag) {
+	if at < 0 || !step.Is("failover", "failback") || step.Has(hints.OnlyFlag) { // at is the index of the scope argument
 		return step
 	}
 	pool, _, _ := strings.Cut(step.Words[at], "/") // as the command's site calls it
@@ -106,13 +110,14 @@ func (t *task) failedOver() bool {
 	return slices.Contains(t.steps, Force) || t.forcedOver != "" || diverged(&t.here) || diverged(&t.there)
 }
 
-// findForcedPromotions finds what `mirror promote --force` has taken from a site before a forced move. That command records
-// no fail-over, so only the history shows it while that site is silent.
+// findForcedPromotions finds the directories that were promoted here with `mirror promote --force` before this forced
+// move, and records the site that each was taken from. That command records no fail-over, so while that site does not
+// answer, only the directory's history shows the promotion.
 func (m *Move) findForcedPromotions(ctx context.Context) {
 	if !m.Force {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/6) // the plan needs the rest
+	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/6) // the other checks need the rest of the time
 	defer cancel()
 	var group errgroup.Group
 	group.SetLimit(admin.ConcurrentCallsMax)
@@ -137,16 +142,16 @@ func (s *side) wasFollowedSince(site string, at events.Position) bool {
 	})
 }
 
-// isOwn reports whether a directory has been primary here all along, as opposed to one that an earlier run has promoted
-// by force. A site records that only for a peer that can follow it.
+// isOwn reports whether a directory has been primary here all along, and was not promoted by force in an earlier run. A
+// site records a forced fail-over only if the peer can follow it, so for any other peer the result is false.
 func (t *task) isOwn() bool {
 	recorded := t.peer.Direction == events.ReceiveAndSend
 	primaryAllAlong := t.step == Done && !t.moves
 	return primaryAllAlong && recorded && !t.failedOver() && !t.there.primary()
 }
 
-// directoryIndex returns the index of a step's argument, if the step does for a tree what it does for each of its
-// directories. It is negative for any other step.
+// directoryIndex returns the index of the word that names the directory or scope in an advised command. It returns -1
+// unless the command is one that does for a tree just what it does for each directory in the tree.
 func directoryIndex(step hints.Step) int {
 	verbs := []string{"failover", "failback", "mirror status", "mirror resume", "mirror set", "mirror demote", "mirror promote --force"}
 	for _, verb := range verbs {
@@ -158,8 +163,10 @@ func directoryIndex(step hints.Step) int {
 	return -1
 }
 
-// condensed joins steps that differ only in their directory. paths are those of all directories in the move's scope. A
-// move that no tree suits lists its directories.
+// condensed merges advised commands that differ only in their directory into commands for whole trees. paths lists all
+// directories in the move's scope, so that no tree includes a directory that was not named. If a fail-over or fail-back
+// would need several trees, it names its directories with --only instead. Commands that cannot be merged are returned
+// unchanged.
 func condensed(steps hints.Line, paths []string) hints.Line {
 	var common hints.Step // the steps without their directory
 	var index int         // of the directory in common

@@ -18,8 +18,10 @@ type standbys struct {
 	copied  uint64 // changes while they are filled
 }
 
-// observeStandbys asks the standbys of the replicas that may have no quorum. Policy's outcome is not enough, because it is
-// outdated just after a resync.
+// observeStandbys finds out, for each replica at this site, how many more of its standbys need a whole copy before it
+// has a quorum and could take writes as a primary. It skips a replica if policy reports that its copies agree, unless
+// the replica may just have been resynced. Policy's report is outdated just after a resync, which rebuilds the
+// standbys.
 func (m *Move) observeStandbys(ctx context.Context) {
 	b, err := m.Here.Connect()
 	if err != nil || m.Force {
@@ -54,7 +56,9 @@ func (m *Move) observeStandbys(ctx context.Context) {
 	_ = group.Wait() // a standby that does not answer is not whole
 }
 
-// add counts a standby. One that has not noticed the resync yet is in another tag than its owner.
+// add counts a standby with the status s towards the quorum if its copy is whole, and adds the progress of a standby
+// that is still being filled. owner is the tag of the owner's copy. A standby with another tag has not noticed the
+// owner's resync yet, and does not count.
 func (all *standbys) add(s *api.Status, owner events.Tag) {
 	if s.State == stateReplaying && s.Position.Position.Tag() == owner {
 		all.lacking--

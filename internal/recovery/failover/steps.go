@@ -11,7 +11,8 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// take sends the requests of a directory's step. taken is false if the directory turns out to need another.
+// take sends the requests for a directory's next step. taken is false if the step itself was not carried out, for
+// example because the directory's present state calls for another step.
 func (m *Move) take(ctx context.Context, t *task) (taken bool, err error) {
 	if err := m.checkStep(t); err != nil {
 		t.attempts = attemptsMax // every round would decide the same
@@ -32,7 +33,7 @@ func (m *Move) take(ctx context.Context, t *task) (taken bool, err error) {
 	if m.cancels(t.pair) {
 		return false, m.cancelResync(request, t)
 	}
-	if t.sent == t.step && (t.step == Resync || t.step == Overrule) { // a second request would start it over
+	if t.sent == t.step && (t.step == Resync || t.step == Overrule) { // a second request would restart the resync
 		return false, nil
 	}
 
@@ -46,6 +47,7 @@ func (m *Move) take(ctx context.Context, t *task) (taken bool, err error) {
 		return true, demote(request, m.Here, t.name)
 	case Resync:
 		t.lost = m.lossOf(request, now, Resync)
+		// If the old and the new copy do not fit side by side, --discard deletes the old copy first.
 		if t.emptiesFirst() {
 			empty := api.EmptyRequest{End: now.here.status.Position.Position}
 			return true, api.MirrorEmpty.Do(request, m.Here.HostOnce(now.here.Directory), empty)
@@ -65,8 +67,9 @@ func (m *Move) take(ctx context.Context, t *task) (taken bool, err error) {
 	return true, m.promote(ctx, t)
 }
 
-// checkStep refuses a step that makes a second primary or gives up data, unless the operator has allowed that. The sites
-// cannot tell: they see only an operator's requests.
+// checkStep is a last guard against a bug in the move's decisions. It returns an error for a step that makes a second
+// primary or gives up data, unless the operator's flags allow that step. The sites cannot make this check, because to
+// them every request of the move is an operator's request.
 func (g Goal) checkStep(t *task) error {
 	var what string
 	switch {
@@ -88,7 +91,8 @@ func (g Goal) checkStep(t *task) error {
 	return fault.New(fault.Internal, "broken invariant: %s would %s", t.name, what)
 }
 
-// reread returns the present state of a directory. That of a round may be minutes old when its turn comes.
+// reread reads a directory's state at both sites again. The state from the last look may be minutes old when the
+// directory's turn comes. The other site's state stays as it is if the move has no access to that site.
 func (m *Move) reread(ctx context.Context, p pair) (_ *pair, err error) {
 	if p.peer.client != nil {
 		if p.there, err = read(ctx, p.peer.client, p.peer.nameOf(p.name)); err != nil {
@@ -103,8 +107,9 @@ func demote(ctx context.Context, at *admin.Client, name events.DirectoryName) er
 	return fault.Ignore(fault.NotPrimary, api.MirrorDemote.Do(ctx, at, name))
 }
 
-// promote repeats an orderly promotion while the replica gets further. If it keeps failing, promote rolls back: it has the
-// demoted site promoted again.
+// promote promotes a demoted directory at this site, without force. It repeats a failed promotion as long as the
+// replica is still catching up. If the promotion keeps failing, it rolls back where that is safe: the demoted site is
+// promoted again.
 func (m *Move) promote(ctx context.Context, t *task) (err error) {
 	reached := t.here.status.Position.Position
 	for since := time.Now(); time.Since(since) < m.Timeout/3; wait.Sleep(ctx, admin.RetryDelay) {
@@ -113,13 +118,14 @@ func (m *Move) promote(ctx context.Context, t *task) (err error) {
 			return nil
 		}
 		at := here.status.Position.Position
-		if at > reached && here.status.Primary == "" { // a replica that follows a primary would get further for ever
+		if at > reached && here.status.Primary == "" { // while a primary still feeds the replica, it would advance for ever
 			reached = at
 			since = time.Now()
 		}
 	}
 
-	// The other site does not ask a peer that only receives for consent, so it could become a second primary.
+	// A roll-back is safe only if the other site asks this site for consent to its promotion. It does not ask a peer
+	// that only receives, so it could then become a second primary.
 	canRollBack := t.peer.client != nil && t.peer.Direction == events.ReceiveAndSend
 	demotedThere := t.step == Switch || t.there.status.Demoted
 	if canRollBack && demotedThere {
@@ -131,7 +137,8 @@ func (m *Move) promote(ctx context.Context, t *task) (err error) {
 	return err
 }
 
-// promoteOnce also succeeds if another move has promoted the directory. After a failure it returns the copy's state.
+// promoteOnce makes one attempt to promote a directory at this site, without force. It also succeeds if another move
+// has already promoted the directory. After a failure, it returns the state of the copy here.
 func (m *Move) promoteOnce(ctx context.Context, name events.DirectoryName) (here side, err error) {
 	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout())
 	defer cancel()
@@ -144,7 +151,8 @@ func (m *Move) promoteOnce(ctx context.Context, name events.DirectoryName) (here
 	return here, err
 }
 
-// force promotes without the other site.
+// force promotes a directory at this site by force, without the other site, and notes what is lost. A site of release
+// 0.3.0 or older cannot record that this was a fail-over.
 func (m *Move) force(ctx context.Context, t *task) error {
 	lost := t.expectedLoss()
 	recorded, err := m.Here.PromoteReplacing(ctx, t.name, m.siteUUID)
@@ -160,8 +168,9 @@ func (m *Move) force(ctx context.Context, t *task) error {
 	return err
 }
 
-// overrule makes the other site take this site's history. The promotion comes first, so that a killed move leaves a
-// primary.
+// overrule makes the other site give up its history of a directory and resync from this site. That site's own writes
+// are kept as conflict images. If necessary, this site is first promoted by force, so that the directory has a primary
+// even if the move is killed. Without access to the other site, only the promotion is done.
 func (m *Move) overrule(ctx context.Context, p *pair) error {
 	if !p.here.primary() || replaced(&p.here) {
 		if _, err := m.Here.Promote(ctx, p.name, true); err != nil {
@@ -178,7 +187,9 @@ func (m *Move) overrule(ctx context.Context, p *pair) error {
 	return api.MirrorResync.Do(ctx, p.peer.client, api.Resync{DirectoryName: name, KeepRefused: true})
 }
 
-// givenUp returns what the site that a step resyncs has written since the histories diverged.
+// givenUp returns what a step would give up: the writes that one site has made since the histories diverged. That site
+// is the other site for Overrule, and this site for any other step. If no split brain is known, the loss is marked as
+// unknown.
 func givenUp(p *pair, step Step) *admin.Loss {
 	sides := p.here.status.Sides()
 	if sides == nil && p.there.status.Sides() != nil {

@@ -18,12 +18,14 @@ import (
 // thirdSiteTimeout is how long a third site may take to open a copy.
 const thirdSiteTimeout = 3 * time.Second
 
-// checkThirdSites blocks the directories whose promotion a third site would prevent after their demotion.
+// checkThirdSites blocks each directory that has a copy at a third site that would prevent its promotion here.
+// Otherwise, the move would find that out only after it had demoted the primary. A third site gets thirdSiteTimeout to
+// open its copy.
 func (m *Move) checkThirdSites(ctx context.Context) {
 	if len(m.peers) < 2 || m.Force || len(m.at(Promote)) > 0 { // the guests of a demoted directory must not wait for this
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/3) // the plan needs the rest
+	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/3) // the other checks need the rest of the time
 	defer cancel()
 	began := time.Now()
 	var group errgroup.Group
@@ -48,10 +50,11 @@ func (m *Move) checkThirdSites(ctx context.Context) {
 	}
 }
 
-// decideThirdSites returns the zero decision if no copy stands in the way of an orderly promotion.
+// decideThirdSites returns an obstacle if a copy at a third site would prevent an orderly promotion of the directory
+// here, and otherwise the zero decision. copies describes the copies at all peers.
 func (t *task) decideThirdSites(copies []api.PeerCopy) decision {
 	tag := t.there.status.Position.Position.Tag()
-	if t.step == Switch { // the replica here has the primary's tag, so it is also known without a client
+	if t.step == Switch { // the replica here has the primary's tag too, which helps without access to that site
 		tag = max(tag, t.here.status.Position.Position.Tag())
 	}
 	for _, c := range copies {
@@ -72,7 +75,9 @@ func (t *task) decideThirdSites(copies []api.PeerCopy) decision {
 	return decision{}
 }
 
-// observeReplaced finds the replaced primaries among the sites without a client, of which a pair knows only the role.
+// observeReplaced finds out which primaries at other sites have been replaced by a successor, and then chooses again
+// which peer each directory is compared with. It is needed only for the sites to which the move has no access (no
+// client), because the move knows only the role of their copies.
 func (m *Move) observeReplaced(ctx context.Context) {
 	if m.Force || len(m.peers) < 2 || m.view.silent != "" {
 		return
@@ -94,7 +99,9 @@ func (m *Move) observeReplaced(ctx context.Context) {
 	_ = group.Wait() // without an answer a primary counts as not replaced
 }
 
-// reconsider chooses the other side again, without the primaries that are replaced. It keeps one if there is no other copy.
+// reconsider marks the peers' copies that are replaced primaries, according to copies. It then chooses the pair's other
+// side, the copy that this site is compared with, again from the remaining copies. If every copy is replaced, the other
+// side stays with the same peer.
 func (p *pair) reconsider(peers []*peer, copies []api.PeerCopy) {
 	var rest []*peer // those whose copy is not replaced
 	for _, at := range peers {
@@ -131,7 +138,8 @@ func (s *side) splitWith(site string) bool {
 	return s.status.Split != nil && s.status.Split.Peer == site
 }
 
-// strayed reports whether the copy is a replica that has diverged only by following another site.
+// strayed reports whether the copy is a replica that has diverged only by following another site. Such a replica has
+// claimed no tag since the split, so it has no writes of its own.
 func (s *side) strayed() bool {
 	split := s.status.Split
 	if s.primary() || split == nil || s.status.State == stateResync {
@@ -141,7 +149,8 @@ func (s *side) strayed() bool {
 	return !hasOwnTag
 }
 
-// leaveForThirdSites lists the copies beside the pair's that cannot follow a directory that is primary here.
+// leaveForThirdSites advises a resync for each copy at a third site that has diverged, and so cannot follow the
+// directory that is now primary here. The advice is added to left, the operator's to-do list.
 func (m *Move) leaveForThirdSites(t *task, left *Remarks) {
 	if m.Force {
 		return
@@ -164,8 +173,9 @@ func (m *Move) leaveResync(t *task, at *peer, left *Remarks) {
 		hints.Resync(t.name, at.place(), m.site))
 }
 
-// groupOverrules lets one command promote several replaced primaries by force. Each directory's command gets the largest
-// tree in which it would promote nothing else, such as a replica of a healthy third site.
+// groupOverrules shortens the advice for directories whose primary here was replaced by a site that no longer answers.
+// Each such directory offers a forced promotion (t.overrules). The command is widened to the largest tree that contains
+// only such directories, so that it promotes nothing else, such as a replica of a healthy third site.
 func (m *Move) groupOverrules() {
 	wanted := map[admin.Scope]int{} // how many directories of a tree need the command
 	mixed := map[admin.Scope]bool{} // the trees that also have other directories

@@ -36,8 +36,9 @@ type assessment struct {
 	twice  []*member // the guests that a planned move has seen running on two hypervisors
 }
 
-// assess places the guests and lists what would fail. It has no effects. Unless final is set, it does not check the
-// definitions that this site has yet to copy.
+// assess chooses a hypervisor for each guest, and lists what would fail. It uses only what the survey has already seen,
+// and has no effects. final is false before this site has caught up with the primary. The definitions that the catch-up
+// may still change are then not checked.
 func (s *survey) assess(final bool) *assessment {
 	a := &assessment{survey: s, placed: map[*member]*host{}}
 	a.Readiness = Readiness{Plan: s.Plan.Name, Guests: []Prospect{}, Problems: failover.Remarks{}, Warnings: failover.Remarks{}}
@@ -59,14 +60,16 @@ func (s *survey) assess(final bool) *assessment {
 	return a
 }
 
-// checkMember adds the problems and warnings of one directory and its guest. final is as in [survey.assess].
+// checkMember adds the problems and warnings of one directory and its guest to the assessment. final is false before
+// this site has caught up with the primary. A definition that the catch-up may still change is then not checked.
 func (a *assessment) checkMember(g *member, final bool) {
 	s := a.survey
 	name := g.name.String()
 
+	// atPrimary means that the guest's record was read at the primary, and arrived that the directory is primary here.
 	onlyReplicaSeen := !g.atPrimary && !g.arrived
 	mayChangeInCatchUp := onlyReplicaSeen && (g.err != nil || s.Action == Failback)
-	inOtherPool := g.source.name != g.name // its trial uses this site's copy
+	inOtherPool := g.source.name != g.name // the dry run of its start then has to use this site's copy
 	if final || (!mayChangeInCatchUp && !inOtherPool) {
 		a.checkGuest(g)
 	} else if g.isGuest() {
@@ -83,12 +86,14 @@ func (a *assessment) checkMember(g *member, final bool) {
 	if pausedHere && g.arrived && s.moves() {
 		a.Warnings.Add(name, "it is paused here, and will not come up if an error of a disk has paused it: see `status`")
 	}
+	// No hypervisor was seen to run the guest, but its disks are open and some host has the permit to run it.
 	mayRunUnseen := len(g.users) > 0 && g.record.Permit.Token != ""
 	if s.Force && g.arrived && mayRunUnseen {
 		a.problem(g, "it will not be started, because %s has its disks open: if you know that it is off, use `guest start --force`",
 			strings.Join(g.users, ", "))
 	}
 
+	// The point in time that --at names was not found in this directory's history.
 	if g.momentErr != nil && (final || s.Action != Failback) {
 		a.unsafe.Add(name, "it cannot go back to that moment: "+g.momentErr.Error())
 	}
@@ -146,11 +151,12 @@ func (a *assessment) checkNames() {
 	}
 }
 
-// checkGuest checks a guest's replica, stored definition and dry runs.
+// checkGuest adds the problems that would keep a guest from starting here: in its replica, in its stored definition,
+// and in the dry runs of its start.
 func (a *assessment) checkGuest(g *member) {
 	s := a.survey
 	name := g.name.String()
-	if !s.moves() { // a move catches up, or says what is lost
+	if !s.moves() { // a real move catches up with the primary, or reports what is lost
 		a.checkReplica(g)
 	}
 	if g.err != nil {
@@ -166,7 +172,7 @@ func (a *assessment) checkGuest(g *member) {
 	switch {
 	case stored != "", reported != "" && !s.moves():
 		a.problem(g, "%s", LacksDisks(cmp.Or(stored, reported)))
-	case reported != "": // the report may be outdated, and a planned move stores the truth before it checks again
+	case reported != "": // may be outdated; a planned move stores the definition and checks again
 		a.Warnings.Add(name, "its host last reported that "+LacksDisks(reported))
 	}
 	if s.Plan.CheckOf(name, Failover).Agent && !g.needs.Agent && !s.Plan.KeepsOff(name) {
@@ -195,17 +201,18 @@ func (a *assessment) checkWithoutDefinition(g *member) {
 	}
 }
 
-// LacksDisks words the problem of a guest with disks outside its directory.
+// LacksDisks returns the text of the problem that a guest has disks outside its directory. targets lists these disks.
 func LacksDisks(targets string) string {
 	return "these disks are not protected, and stay at its host: " + targets + "; repeat `guest protect` there"
 }
 
-// LacksHook words the problem of a hypervisor whose start has warned of [guest.HookFile].
+// LacksHook returns the text of the problem that the hypervisor at uri lacks libvirt's hook, [guest.HookFile].
 func LacksHook(uri string) string {
 	return uri + " lacks the hook that keeps a guest from running twice: install " + guest.HookFile + ", and restart libvirt's daemon"
 }
 
-// checkTrials reports what the dry runs of a guest have found.
+// checkTrials reports what the dry runs of a guest's start (its trials) have found at this site's hypervisors. It also
+// reports if another guest would have the same domain name at the chosen hypervisor.
 func (a *assessment) checkTrials(g *member) {
 	s := a.survey
 	name := g.name.String()
@@ -262,12 +269,16 @@ func (c localCopy) flaw(t Targets) (why string) {
 	return why
 }
 
-// checkStoppable makes sure that a planned move knows where a guest runs.
+// checkStoppable makes sure that a planned move knows where a guest runs, so that it can stop the guest. If the guest
+// runs twice, or may run where the move cannot stop it, it adds a problem to a.unsafe, which the operator cannot
+// ignore.
 func (a *assessment) checkStoppable(g *member) {
 	const remedy = "name its hypervisor in the plan, by a URI that works from this machine, or store its site with `tidemark context add NAME --ssh root@HOST`"
 	why := ""
 	twice, choices := overview.RunsTwice(g.copy.status.Guest)
 	active := g.active()
+	// The record from this site's replica gives some host the permit, and no hypervisor of another site shows the
+	// guest.
 	mayHoldPermitAway := !g.atPrimary && g.record.Permit.Token != "" && !g.seenAway()
 
 	switch {
@@ -277,7 +288,7 @@ func (a *assessment) checkStoppable(g *member) {
 		a.unsafe.Add(g.name.String(), why, hints.Here("mirror", "status", g.name.Pool))
 		a.twice = append(a.twice, g)
 		return
-	case twice != "" && len(g.instances) < 2: // otherwise the survey is newer than the hypervisors' reports
+	case twice != "" && len(g.instances) < 2: // the hypervisors have reported it, and the move has not seen both domains itself
 		why = twice + "; " + choices.String()
 	case len(active) == 1 || g.arrived: // the move knows where it runs, or need not stop it
 	case len(g.users) > 0:
@@ -289,7 +300,8 @@ func (a *assessment) checkStoppable(g *member) {
 	a.unsafe.Add(g.name.String(), why)
 }
 
-// offerPowerOffs adds the choices for the guests that run twice: for each hypervisor, one line that powers off its guests.
+// offerPowerOffs adds the operator's choices for the guests that run on two hypervisors at once. For each hypervisor,
+// it offers one command line that powers off these guests there.
 func (a *assessment) offerPowerOffs() {
 	for _, h := range a.survey.hosts {
 		choice := failover.Remark{Text: "to give up what runs on " + h.uri + " of site " + h.site + ", cut its power"}
@@ -306,7 +318,9 @@ func (a *assessment) offerPowerOffs() {
 	}
 }
 
-// checkActive looks at a guest that a planned move is going to shut down.
+// checkActive checks a running guest that a planned move is going to shut down. A paused guest cannot shut down, which
+// is a problem unless the plan allows cutting its power. In a fail-back, a guest that runs here is a problem if it may
+// also run at the other site.
 func (a *assessment) checkActive(g *member) {
 	s := a.survey
 	paused := &a.Problems
@@ -326,6 +340,7 @@ func (a *assessment) checkActive(g *member) {
 			paused.Add(g.name.String(), "it is paused on "+i.host.uri+", and cannot shut down: resume it if you have paused it, "+
 				"and otherwise see `status` at its site, or power it off")
 		}
+		// A survivor runs on the very host that the other site's record permits, so it cannot also run there.
 		mayRunAway := !lookedAway && !g.survivor
 		if i.host.here && s.Action == Failback && mayRunAway {
 			a.problem(g, "it runs on %s, and may also run at the other site, whose hypervisors were not seen: %s", i.host.uri, reachRemedy)
@@ -338,8 +353,9 @@ func (g *member) seenAway() bool {
 	return slices.ContainsFunc(g.instances, func(i instance) bool { return !i.host.here })
 }
 
-// place chooses a hypervisor of this site for each guest. It prefers one that has had the guest before, which keeps what
-// a stored definition cannot bring, unless the memory suffices only without that preference.
+// place chooses a hypervisor of this site for each guest. It prefers a hypervisor that has had the guest before,
+// because that hypervisor has kept the parts of the domain that a stored definition cannot bring. The preference is
+// dropped if the guests fit into memory only without it.
 func (a *assessment) place() {
 	s := a.survey
 	hosts := slices.DeleteFunc(slices.Clone(s.hosts), func(h *host) bool { return !h.here || h.err != nil })
@@ -378,9 +394,9 @@ func shortage(placed map[string]Placement) (bytes uint64) {
 	return bytes
 }
 
-// demands returns what a guest needs, twice. anywhere offers it the hosts at which its dry run has passed, and atHome
-// only those among them that have had it before. If no host is left, a demand keeps the wider choice: a hook may yet
-// create what a host lacks.
+// demands returns a guest's needs for its placement, in two variants. In anywhere, the candidates are the hosts at
+// which a dry run of its start has passed. In atHome, they are further limited to the hosts that already have its
+// domain. A limit that would leave no host is not applied, because a hook of the plan may yet create what a host lacks.
 func (g *member) demands(hosts []*host) (anywhere, atHome Demand) {
 	narrow := func(d Demand, keep func(*host) bool) Demand {
 		kept := slices.DeleteFunc(slices.Clone(d.Hosts), func(i int) bool { return !keep(hosts[i]) })
@@ -407,6 +423,8 @@ func (g *member) hasDomainAt(h *host) bool {
 	return slices.ContainsFunc(g.instances, func(i instance) bool { return i.host == h })
 }
 
+// prospect describes how a guest of the given group would start: at which hypervisor, with how much memory, and with
+// which check.
 func (a *assessment) prospect(g *member, group string) Prospect {
 	name := g.name.String()
 	p := Prospect{Guest: name, Group: group, DataAgeSeconds: g.copy.age.Seconds(), Off: a.survey.Plan.KeepsOff(name)}

@@ -64,7 +64,8 @@ func (p *Plan) Assess(ctx context.Context, here guest.Site) (Readiness, error) {
 	return newSurvey(Config{Plan: p, Scope: p.Scope, Here: here}).checkSite(ctx)
 }
 
-// AssessInDrill is [Plan.Assess] without the warnings of what the drill is about to find out.
+// AssessInDrill finds what would fail if a site had to take over now, as [Plan.Assess] does. It omits the warnings that
+// predict a failure of a drill, because the calling drill is about to find that out itself.
 func (p *Plan) AssessInDrill(ctx context.Context, here guest.Site) (Readiness, error) {
 	return newSurvey(Config{Plan: p, Scope: p.Scope, Here: here, Action: Drill}).checkSite(ctx)
 }
@@ -90,7 +91,7 @@ func (s *survey) checkSite(ctx context.Context) (Readiness, error) {
 
 // checkMirrored reports a directory of another site that has no replica here.
 func (s *survey) checkMirrored(r *Readiness, row api.AvailableDirectory) {
-	if row.Directory == "" { // the row of a silent site; only a warning, because a lost peer shows in the replicas' age
+	if row.Directory == "" { // a site does not answer; the replicas' age shows whether that is a problem
 		r.Warnings.Add("", "another site could not be asked for guests that have no replica here: "+row.Error)
 		return
 	}

@@ -71,7 +71,8 @@ func (c Command) check(folder string) error {
 	return nil
 }
 
-// headOf returns as much of a program as the kernel looks at, or "": a program need not be readable.
+// headOf returns the first 256 bytes of a program, which is as much as the kernel reads to find a script's interpreter.
+// It returns "" if the file cannot be read, because a program may be executable without being readable.
 func headOf(path string) string {
 	f, err := os.Open(path)
 	if err != nil {

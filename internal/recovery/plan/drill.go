@@ -13,8 +13,9 @@ import (
 // crossCheckTimeout ends a command that waits for a domain which does not exist.
 const crossCheckTimeout = 30 * time.Second
 
-// CrossCheck returns an error if a drill's guest has passed a command of the fail-over that also succeeds for a domain
-// that does not exist. Such a command may have asked the real guest.
+// CrossCheck makes sure that a check command that was written for the fail-over has tested the drill's copy of a guest.
+// If the guest r has passed such a command, CrossCheck runs the command again for a domain that does not exist. If it
+// still succeeds, the command may have asked the real guest, and CrossCheck returns an error.
 func (s Starter) CrossCheck(ctx context.Context, r Result) error {
 	c := s.Plan.CheckOf(r.Guest, Drill)
 	hasDrillCheck := !s.Plan.Drill.Checks[r.Guest].implicit()

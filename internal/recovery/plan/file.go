@@ -109,6 +109,8 @@ func (p *Plan) readGroups(v configfile.Value) {
 	}
 }
 
+// readGuest returns the reader of a guest's section in a plan file. The section has the keys of the guest's check, and
+// the key start, which can keep the guest off.
 func readGuest(c *Check) reader {
 	fields := c.fields()
 	fields["start"] = configfile.Parsed(&c.off, func(text string) (bool, error) {
@@ -202,7 +204,8 @@ func parsePort(text string) (string, error) {
 	return text, nil
 }
 
-// resolveGuests gives each guest its full name.
+// resolveGuests replaces each guest's name in the plan's groups and checks with its full name, POOL/DIR. It returns an
+// error if a name is outside the scope or is listed twice.
 func (p *Plan) resolveGuests() error {
 	groupOf := map[string]string{}
 	for _, g := range p.Groups {

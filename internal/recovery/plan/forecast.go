@@ -22,8 +22,9 @@ func (s DrillSettings) Connects(d *definition.Definition) bool {
 	return slices.ContainsFunc(d.Interfaces, func(i definition.Interface) bool { return s.Networks[i.Network.Name] != "" })
 }
 
-// DrillCheck returns the check that shows that a drill's guest has booted, or an error if there is none. A running qemu
-// is not enough.
+// DrillCheck returns the check that shows that a guest with the definition d has booted in a drill. If the plan gives
+// no check, it uses the guest agent, or else the port of the fail-over's check. It returns an error if there is no such
+// check, because a running qemu does not prove that the guest has booted.
 func (p *Plan) DrillCheck(guest string, d *definition.Definition) (Check, error) {
 	c := p.CheckOf(guest, Drill)
 	port := p.CheckOf(guest, Failover).Port
@@ -40,7 +41,8 @@ func (p *Plan) DrillCheck(guest string, d *definition.Definition) (Check, error)
 	return c, nil
 }
 
-// forecastDrill warns of what would fail only a drill.
+// forecastDrill adds warnings for what would make a drill fail, although a real fail-over would work. It checks the
+// drill's networks, the guests' checks, and the memory for the copies of the guests.
 func (a *assessment) forecastDrill(ctx context.Context) {
 	s := a.survey
 	remote := false // whether any hypervisor is another machine
@@ -54,7 +56,7 @@ func (a *assessment) forecastDrill(ctx context.Context) {
 		}
 	}
 
-	var copies []Demand // also of the guests that run here
+	var copies []Demand // a drill also starts copies of the guests that already run here
 	for _, g := range s.members {
 		if g.err == nil && !s.Plan.KeepsOff(g.name.String()) {
 			a.Warnings.Add(g.name.String(), s.Plan.doubtOfCheck(g.name.String(), g.needs, remote))
@@ -69,8 +71,8 @@ func (a *assessment) forecastDrill(ctx context.Context) {
 	}
 }
 
-// doubtOfCheck says why a guest that boots may not pass its check in a drill, or returns "". remote is set if its
-// hypervisor may be another machine.
+// doubtOfCheck returns why a guest may fail its check in a drill even though it boots, or "". d is the guest's
+// definition. remote is true if its hypervisor may be another machine than the one that runs the drill.
 func (p *Plan) doubtOfCheck(guest string, d *definition.Definition, remote bool) string {
 	c, err := p.DrillCheck(guest, d)
 	isolatedPort := c.Port != "" && !p.Drill.Connects(d)

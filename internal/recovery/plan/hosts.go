@@ -10,7 +10,9 @@ import (
 	"tidemark/internal/guest/hypervisor"
 )
 
-// listHosts lists this site's hypervisors, and for a move those of the other sites after them.
+// listHosts fills s.hosts with this site's hypervisors and, for a fail-over or fail-back, with those of the other sites
+// after them. If the plan names no hypervisor for a peer, the peer's own host is used, if that is known. A URI that is
+// listed twice is recorded as an alias of its first entry.
 func (s *survey) listHosts() {
 	own := s.Plan.At(s.site)
 	for _, uri := range own.Hypervisors {
@@ -36,14 +38,15 @@ func (s *survey) listHosts() {
 			h := &host{driver: s.newDriver(uri, others[site]), uri: withoutPassword(uri), site: site}
 			if first, known := lists.Find(s.hosts, func(o *host) bool { return o.uri == h.uri }); known {
 				first.aliases = append(first.aliases, h)
-			} else if !isThisMachine(uri) || hostOf[site] == LocalHypervisor { // a local URI counts only if this is that site's host
+			} else if !isThisMachine(uri) || hostOf[site] == LocalHypervisor { // a local URI works only on that site's own host
 				s.hosts = append(s.hosts, h)
 			}
 		}
 	}
 }
 
-// withoutPassword returns a URI for messages. Unlike [redact.URL], it keeps the user's name, which that takes for a token.
+// withoutPassword returns a libvirt URI without its password, for messages. It keeps the user's name, which
+// [redact.URL] would take for a token and hide.
 func withoutPassword(uri string) string {
 	if u, err := hypervisor.ParseURI(uri); err == nil {
 		return u.Redacted()
@@ -57,8 +60,10 @@ func isThisMachine(uri string) bool {
 	return err == nil && u.Host == "" && !u.Query().Has("socket")
 }
 
-// dropAliases keeps the first of the URIs that lead to one host. Otherwise its guests would seem to run twice, and a
-// forced move would cut the power of those that have arrived. The names count too, because boards can share a UUID.
+// dropAliases removes from s.hosts each entry that leads to the same machine as an earlier entry. Otherwise, the
+// machine's guests would seem to run twice, and a forced move would cut the power of guests that already run at this
+// site. Two entries are the same machine if both UUID and host name are equal, because different mainboards can have
+// the same UUID.
 func (s *survey) dropAliases(ctx context.Context) {
 	var kept []*host
 	for _, h := range s.hosts {

@@ -60,6 +60,7 @@ func newLibvirtDriver(uri string, settings Site) driver {
 	return &libvirtDriver{uri: uri, settings: settings, host: guest.Host{Gateway: settings.Gateway}}
 }
 
+// look connects to the hypervisor again, and returns its UUID, its free memory and its guests.
 func (d *libvirtDriver) look(ctx context.Context) (has inventory, err error) {
 	d.close()
 	if d.host.Conn, err = hypervisor.Connect(ctx, d.uri); err != nil {
@@ -88,8 +89,9 @@ func (d *libvirtDriver) close() {
 	}
 }
 
-// options returns how this hypervisor starts guests. A guest keeps its identity even in a pool of another name. That is
-// safe because a survey leaves clones out.
+// options returns the options with which this hypervisor starts the plan's guests. A guest keeps its identity even if
+// its pool has another name at this site. That would be wrong for the guest of a cloned directory, but a plan does not
+// start such clones.
 func (d *libvirtDriver) options(dryRun bool) guest.StartOptions {
 	o := guest.StartOptions{KeepIdentity: true, DryRun: dryRun, Replace: d.settings.Replace, Networks: map[string]definition.Network{}}
 	for from, to := range d.settings.Networks {
@@ -98,9 +100,12 @@ func (d *libvirtDriver) options(dryRun bool) guest.StartOptions {
 	return o
 }
 
+// try makes a dry run of a guest's start at this hypervisor, and also checks that the hypervisor has the socket of a
+// gateway. It changes nothing.
 func (d *libvirtDriver) try(ctx context.Context, g *member) (guest.Started, error) {
+	// The source is the directory at its primary, if the move reaches that site.
 	at := g.source
-	if at.name != g.name { // this site's domains are labelled with this site's pool
+	if at.name != g.name { // the pool has another name there, and domains here are labelled with this site's pool
 		at = g.here
 	}
 	started, err := guest.Start(ctx, at.site, d.host, at.name, d.options(true))
@@ -121,6 +126,8 @@ func (d *libvirtDriver) try(ctx context.Context, g *member) (guest.Started, erro
 	return started, nil
 }
 
+// tryDrill returns an error if the hypervisor lacks libvirt's network filters, which a drill needs to isolate its
+// guests, or lacks one of the real networks that the drill uses.
 func (d *libvirtDriver) tryDrill(ctx context.Context, networks []string) error {
 	conn := d.host.Conn
 	if _, err := conn.Filters(ctx); err != nil {
@@ -172,7 +179,8 @@ func (d *libvirtDriver) start(ctx context.Context, at location, stayOff bool) (M
 	return Machine{Domain: started.Name, Hypervisor: d.host.Conn.URI(), Probe: ProbeOf(started.Domain), Off: stayOff}, started, err
 }
 
-// whileBusy repeats, for up to closeTimeout, a request that needs a guest's disks to be closed.
+// whileBusy calls request again, for up to closeTimeout, while it fails with [fault.Busy]. It is for requests that need
+// a guest's disks to be closed, because a site takes a moment to learn that a stopped guest has closed them.
 func whileBusy(ctx context.Context, request func() error) error {
 	for began := time.Now(); ; {
 		err := request()

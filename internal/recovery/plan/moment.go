@@ -31,8 +31,12 @@ func (m moment) reached() bool {
 
 func (m moment) restoring() bool { return m.last.ID != "" && m.last.Ending == "" }
 
-// putBack restores a guest's directory to the moment of the move. What a guest has written since it came to this site
-// is never undone: a repeated command may mean another moment by the same words, such as "10m ago".
+// putBack restores a guest's directory to the point in time that the operator has given with --at. A mark, which is a
+// named restore point, keeps the newer state.
+//
+// If the guest has already been started at this site, putBack restores nothing, so that the guest's new writes are
+// never undone. A repeated command may mean another point in time by the same words, such as "10m ago". It then
+// succeeds only if an earlier restore has reached that point.
 func (m *Move) putBack(ctx context.Context, g *member) error {
 	if g.hasRunHere() {
 		if g.moment.reached() {
@@ -49,7 +53,7 @@ func (m *Move) putBack(ctx context.Context, g *member) error {
 		if err != nil {
 			return err
 		}
-		if now, err := m.storage.find(ctx, g.copy.Directory, m.At); err == nil { // a lagging replica had found an earlier position
+		if now, err := m.storage.find(ctx, g.copy.Directory, m.At); err == nil { // look again: the replica may have lagged at the first lookup
 			g.moment = now
 		}
 		if note := g.moment.ClockNote; note != "" {
@@ -59,7 +63,8 @@ func (m *Move) putBack(ctx context.Context, g *member) error {
 	})
 }
 
-// reportMoments adds the moment of each started guest to the report, and marks those that run here from another state.
+// reportMoments adds to the report the point in time to which each started guest was restored. A guest that already
+// runs here, but was not restored to the requested point, gets the state NotRestored.
 func (m *Move) reportMoments(r *Report) {
 	r.RestoredTo = map[string]api.ResolvedPoint{}
 	for i, result := range r.Guests {
@@ -90,8 +95,9 @@ func (s liveStorage) find(ctx context.Context, d api.Directory, at api.PointInTi
 	return m, err
 }
 
-// restore takes a directory back to a point in time, and waits for that. It first sets a mark on the present state, and
-// returns the mark's name once it is set. With evict, it first evicts the gateways that are not connected.
+// restore takes a directory back to a point in time, and waits until that is done. It first sets a mark, a named
+// restore point, on the present state. Once the mark is set, its name is returned even with an error. If evict is true,
+// the gateways that are not connected are evicted first, because their open images would prevent the restore.
 func (s liveStorage) restore(ctx context.Context, d api.Directory, at api.PointInTime, evict bool) (mark string, _ error) {
 	host := s.Client.HostOf(nameOf(d))
 	m, err := s.find(ctx, d, at)
@@ -132,7 +138,8 @@ func (s liveStorage) restore(ctx context.Context, d api.Directory, at api.PointI
 	return mark, s.await(ctx, host, job)
 }
 
-// evictAbsent closes the images of the gateways that were lost with the other site, which would prevent a restore.
+// evictAbsent evicts the gateways that have images of a directory open, but are not connected. They were lost with the
+// other site, and their open images would prevent a restore.
 func evictAbsent(ctx context.Context, host api.Target) error {
 	clients, err := api.ClientList.Call(ctx, host, api.Nothing{})
 	if err != nil {

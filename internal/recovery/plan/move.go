@@ -93,7 +93,8 @@ func NewMove(cfg Config, directories Directories) *Move {
 	return &Move{survey: newSurvey(cfg), directories: directories, stops: map[*member]error{}, left: failover.Remarks{}}
 }
 
-// Check says what the move would do, and changes nothing. The plan's Err includes what the guests' problems forbid.
+// Check returns what the move would do to the directories, and whether the guests are ready for it. It changes nothing.
+// If a problem of the guests forbids the move, that problem is in the returned plan's Err.
 func (m *Move) Check(ctx context.Context) (_ failover.Plan, _ Readiness, err error) {
 	err = m.Log.Do("check the plan", "", func() error {
 		if err := m.lookAround(ctx); err != nil {
@@ -121,7 +122,7 @@ func (m *Move) Check(ctx context.Context) (_ failover.Plan, _ Readiness, err err
 	}
 	waitsHere := func(g *member) bool { return g.arrived && g.isGuest() && len(g.active()) == 0 }
 	if !m.Force && slices.ContainsFunc(m.members, waitsHere) {
-		p.Urgent = true // no obstacle keeps down a guest whose directory is here already
+		p.Urgent = true // despite obstacles, start the guests whose directories are already here
 	}
 	m.intended.Err = p.Err
 
@@ -145,8 +146,9 @@ func (m *Move) hasGuest(ctx context.Context, name events.DirectoryName) bool {
 	return g.isGuest() || slices.Contains(m.Plan.Named(), name.String())
 }
 
-// reassess looks again at the guests of the directories that are to move, and replaces m.found. final is as in
-// [survey.assess].
+// reassess examines the guests of the directories that are to move, and stores the new assessment in m.found. final is
+// false before this site has caught up with the primary. The definitions that the catch-up may still change are then
+// not checked.
 func (m *Move) reassess(ctx context.Context, final bool) error {
 	var members []*member
 	for _, d := range m.intended.Directories {
@@ -170,8 +172,10 @@ func (m *Move) reassess(ctx context.Context, final bool) error {
 	return err
 }
 
-// excludeOwn takes this site's own guests out of a forced move. It neither starts, restores nor checks them, and their
-// problems do not hold up the others. A guest whose directory is here, but whose host is lost, still has to come.
+// excludeOwn takes this site's own guests out of a forced move. A guest is this site's own if its directory has been
+// primary here all along, and a hypervisor here runs it or has its permit. The move does not start, restore or check
+// such guests, and their problems do not hold up the other guests. A guest whose directory is primary here, but whose
+// hypervisor is lost, stays in the move.
 func (m *Move) excludeOwn() {
 	isOwn := func(g *member) bool {
 		runsAway := slices.ContainsFunc(g.active(), func(i instance) bool { return !i.host.here })
@@ -201,8 +205,10 @@ func (m *Move) primaryOf(g *member) (_ location, reached bool) {
 	return location{guest.Site{Client: client, Timeout: m.Here.Timeout}, name}, true
 }
 
-// obstacle returns why the move must not go on. Once all guests are down and the switch has begun, a problem of one must
-// not keep the others down.
+// obstacle returns the problem of the guests that forbids the move, or nil. A forced move is refused only if no guest
+// can go back to the requested point in time. A planned move is always refused if it is unsafe, for example if a guest
+// could run twice. Other problems count unless the operator ignores them, or all guests are already down and the switch
+// has begun. At that point, one guest's problem must not keep the other guests down.
 func (m *Move) obstacle() error {
 	guests := lists.Map(m.names((*member).isGuest), m.member)
 	if m.Force {
@@ -216,6 +222,7 @@ func (m *Move) obstacle() error {
 	if len(m.found.unsafe) > 0 {
 		return sumUp(m.found.unsafe)
 	}
+	// The switch has begun if a directory is already demoted (Urgent), or is already primary here (arrived).
 	begun := m.intended.Urgent || slices.ContainsFunc(guests, func(g *member) bool { return g.arrived })
 	allDown := len(m.names(m.mustStop)) == 0
 	if m.IgnoreProblems || (begun && allDown) {
@@ -238,6 +245,7 @@ func (m *Move) Run(ctx context.Context) (Report, error) {
 	if err == nil && (len(running) > 0 || m.Force) {
 		err = m.starter().BeforeStop(ctx, m.names((*member).isGuest))
 	}
+	// If a guest's directory is already primary here, an earlier command began the outage, at an unknown time.
 	if !slices.ContainsFunc(m.members, func(g *member) bool { return g.arrived && g.isGuest() }) {
 		r.OutageBegan = time.Now()
 	}
@@ -278,7 +286,8 @@ func (m *Move) reportRecoveryTime(r *Report) {
 	}
 }
 
-// withPlan adds the plan to the advice of further moves, which would otherwise leave the guests where they are.
+// withPlan returns the advice with --plan added to each failover and failback command in it. Without the plan, these
+// commands would move only the directories, and leave the guests where they are.
 func (m *Move) withPlan(advice failover.Remarks) failover.Remarks {
 	advice = slices.Clone(advice)
 	add := func(step hints.Step) hints.Step {
@@ -313,7 +322,9 @@ func (m *Move) unmoved() failover.Report {
 	return r
 }
 
-// prepare does all that can be done while the guests run. A resync may take hours, so it then looks again.
+// prepare does the part of a planned move that can be done while the guests still run: it stores their definitions, and
+// lets the replicas here catch up. That may take hours, so it then checks the guests again. If the catch-up fails, its
+// report is stored in r.
 func (m *Move) prepare(ctx context.Context, r *failover.Report) error {
 	if m.intended.Err != nil && !m.intended.Urgent {
 		return m.intended.Err
@@ -348,8 +359,9 @@ func (m *Move) prepare(ctx context.Context, r *failover.Report) error {
 	})
 }
 
-// syncAll stores the current definitions of the guests that are to stop. That needs the primary. If the move cannot reach
-// it, libvirt's hook stores a definition when its guest stops.
+// syncAll stores, in their directories, the current libvirt definitions of the guests that are about to be stopped.
+// That is a write, so it needs the primary. If the move cannot reach a guest's primary, the guest is skipped, and
+// libvirt's hook stores its definition when the guest stops.
 func (m *Move) syncAll(ctx context.Context) error {
 	for _, g := range m.members {
 		for _, i := range g.active() {
@@ -357,7 +369,7 @@ func (m *Move) syncAll(ctx context.Context) error {
 				continue
 			}
 			err := i.host.sync(ctx, g.source, i.Domain)
-			if i.host.here { // a fail-back may be about to keep this site's history
+			if i.host.here { // this site may not be primary until a fail-back has kept its history
 				err = fault.Ignore(fault.NotPrimary, err)
 			}
 			if err != nil {
@@ -372,7 +384,8 @@ func (m *Move) starter() Starter {
 	return Starter{Plan: m.Plan, Action: m.Action, Site: m.site, Log: m.Log, Start: m.start}
 }
 
-// startAll starts here the guests whose directories have come, and meanwhile the others where they were.
+// startAll starts at this site the guests whose directories are now primary here. Meanwhile, it restarts the other
+// guests that the move has stopped, at the hypervisors where they ran. It adds each guest's result to r.
 func (m *Move) startAll(ctx context.Context, r *Report) (err error) {
 	comes := func(g *member) bool {
 		if !g.isGuest() || !outcomeOf(r.Report, g).IsPrimary() {
@@ -403,6 +416,7 @@ func (m *Move) startAll(ctx context.Context, r *Report) (err error) {
 		// A guest that has kept running here while its directory moved still depends on its gateway following.
 		keptRunning := ranHere && !g.arrived && !m.mustStop(g)
 		if result.State != NotStarted && !keptRunning {
+			// Drop the report's advice about the guest's former gateways.
 			r.GuestStarted(result.Guest)
 		}
 	}
@@ -432,7 +446,8 @@ func outcomeOf(r failover.Report, g *member) failover.Outcome {
 	return o
 }
 
-// start starts a guest at the hypervisor that the assessment has chosen, after any restore that the move asks for.
+// start starts a guest at the hypervisor that was chosen for it. If the operator has asked for an earlier point in
+// time, the guest's directory is restored first. A guest that the plan keeps off is only defined.
 func (m *Move) start(ctx context.Context, name string) (Machine, error) {
 	g := m.member(name)
 	h := m.found.placed[g]

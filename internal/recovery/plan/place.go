@@ -22,7 +22,9 @@ type Placement struct {
 	Short uint64
 }
 
-// Place spreads guests over hypervisors that have the given free memory. It leaves out a guest without Hosts.
+// Place assigns a hypervisor to each guest, and returns the placements by guest name. free is the free memory of each
+// hypervisor. It spreads the guests evenly, unless they fit only if they are packed tightly. A guest for which memory
+// is short is placed all the same, with Short set. A guest without candidate Hosts is left out.
 func Place(guests []Demand, free []uint64) map[string]Placement {
 	guests = slices.DeleteFunc(slices.Clone(guests), func(d Demand) bool { return len(d.Hosts) == 0 })
 	slices.SortStableFunc(guests, func(a, b Demand) int { // the hardest first
@@ -36,7 +38,9 @@ func Place(guests []Demand, free []uint64) map[string]Placement {
 	return spread
 }
 
-// place gives each guest the emptiest hypervisor, or with pack the fullest one that has room.
+// place assigns the guests, in order, to their candidate hypervisors. Each guest gets the hypervisor with the most free
+// memory or, if pack is true, the fullest hypervisor that still has room for it. fits is false if some hypervisor is
+// overcommitted.
 func place(guests []Demand, free []uint64, pack bool) (placed map[string]Placement, fits bool) {
 	placed = map[string]Placement{}
 	fits = true

@@ -109,7 +109,8 @@ func (s Site) orAt(uri string) Site {
 	return s
 }
 
-// Order arranges guests in their groups, and leaves out the groups that have none of them.
+// Order arranges the given guests in the plan's groups, in the order in which they start. Guests that no group names
+// form a last group. Groups without any of the guests are left out.
 func (p *Plan) Order(guests []string) []Group {
 	var groups []Group
 	others := slices.Sorted(slices.Values(guests))
@@ -162,7 +163,8 @@ func (p *Plan) Resolve(guest string) (events.DirectoryName, error) {
 	return events.DirectoryName{}, fault.New(fault.Usage, "guest %.100q is no directory within the scope %s", guest, p.Scope)
 }
 
-// Part returns the scope of a guest, or of a tree within the plan.
+// Part parses the name of a part of the plan's scope: one guest's directory, or a tree. The name may be a full name, or
+// relative to the scope.
 func (p *Plan) Part(text string) (admin.Scope, error) {
 	if s, err := admin.ParsePoolScope(text); err == nil && p.covers(s) {
 		return s, nil
@@ -172,8 +174,8 @@ func (p *Plan) Part(text string) (admin.Scope, error) {
 	return admin.Scope{DirectoryName: name, Tree: tree && p.Scope.Tree}, err
 }
 
-// Directories returns the full names of directories that are written as for [Plan.Resolve]. The name of the pool means
-// its root directory.
+// Directories returns the full names of directories that are written as POOL/DIR, or relative to the plan's scope. The
+// bare name of the pool means its root directory.
 func (p *Plan) Directories(written []string) (names []string, _ error) {
 	for _, text := range written {
 		if strings.TrimSuffix(text, "/") == p.Scope.Pool {
@@ -225,7 +227,8 @@ func (p *Plan) CheckOf(guest string, action Action) Check {
 	if action != Drill {
 		return c
 	}
-	// The real guest has the same address as its copy, and would answer for it.
+	// A drill drops the fail-over's port check. The real guest has the same address as the drill's copy, and would
+	// answer in its place.
 	c.portSkipped = c.Port != ""
 	c.Port = ""
 	return p.Drill.Checks[guest].or(c)

@@ -59,6 +59,8 @@ func (o outline) isCalled(name events.DirectoryName, written string) bool {
 // liveStorage sends requests to this site, or to that of a location.
 type liveStorage struct{ guest.Site }
 
+// outline returns this site's name, its peers, and its copies of the directories in a scope, with their statuses. Drill
+// clones are left out, and ended replicas are listed only by name.
 func (s liveStorage) outline(ctx context.Context, scope admin.Scope) (outline, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
@@ -96,7 +98,7 @@ func nameOf(d api.Directory) events.DirectoryName {
 
 func (liveStorage) read(ctx context.Context, at location) (record.Record, error) {
 	r, err := at.site.Read(ctx, at.name)
-	r.Firmware = record.Firmware{} // which can be large, and a survey holds all records
+	r.Firmware = record.Firmware{} // the firmware can be large, and the records of all guests stay in memory
 	return r, err
 }
 
@@ -104,6 +106,8 @@ func (liveStorage) users(ctx context.Context, at location, r record.Record) ([]s
 	return at.site.Users(ctx, at.name, r)
 }
 
+// clear tells the gateways to stop keeping a guest's disks open for a qemu process that will not reconnect. r is the
+// guest's record, which lists the disks.
 func (s liveStorage) clear(ctx context.Context, name events.DirectoryName, r record.Record) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()

@@ -74,9 +74,10 @@ type Starter struct {
 	Checked func(ctx context.Context, r Result)
 }
 
-// Run starts the groups one after the other, and returns a result for each guest, in that order. A guest or a hook that
-// fails does not keep the others down, but is in the error. Only a drill ends if its first hook fails, which may have
-// been meant to isolate it.
+// Run starts the guests group by group, in the plan's order, and returns a result for each guest in that order. A guest
+// or a hook that fails does not keep the other guests down, but is reported in the error. The exception is the
+// before-start hook of a drill. If it fails, no guest is started, because the hook may have been meant to isolate the
+// drill.
 func (s Starter) Run(ctx context.Context, guests []string) (results []Result, err error) {
 	hooks := s.Plan.hooksOf(s.Action)
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -157,6 +158,7 @@ func (s Starter) start(ctx context.Context, guest string) (m Machine, err error)
 // check waits until a started guest passes its check, and returns its state with the evidence or the cause of a failure.
 func (s Starter) check(ctx context.Context, r Result, probe Probe) (_ State, detail string) {
 	c := s.Plan.CheckOf(r.Guest, s.Action)
+	// If the plan does not say how to check, ask the guest agent, provided that the domain has a channel for it.
 	if c.implicit() {
 		hasChannel := !errors.Is(probe.Ping(ctx), ErrNoAgent)
 		c = c.orAgent(hasChannel)

@@ -20,11 +20,14 @@ const (
 	stopsMax = 32
 )
 
-// toStop returns the domains that a guest has to leave. One that is off still has a permit to give up.
+// toStop returns the libvirt domains of a guest that the move must stop. A domain at another site is included even if
+// it is off, because it still has to give up its permit. A domain at this site is included only if it is running and
+// cannot keep running through the move.
 func (m *Move) toStop(g *member) []instance {
 	if !g.isGuest() || outcomeOf(m.intended.Report, g).Result == failover.Refused {
 		return nil
 	}
+	// The guest may keep running here if its directory is already primary here, or in a forced move without a restore.
 	staysHere := g.arrived || (m.Force && !m.goesBack())
 	return slices.DeleteFunc(slices.Clone(g.instances), func(i instance) bool { return i.host.here && (staysHere || !i.Active) })
 }
@@ -33,7 +36,11 @@ func (m *Move) mustStop(g *member) bool {
 	return slices.ContainsFunc(m.toStop(g), func(i instance) bool { return i.Active })
 }
 
-// stopAll stops the last group first. A forced move cuts the power of all at once, and returns those that may still run.
+// stopAll stops the guests that are to move, group by group, beginning with the plan's last group. If a guest does not
+// stop, its directory stays at the other site.
+//
+// A forced move instead cuts the power of all guests at once, and goes on regardless. It returns the guests that may
+// still run at the other site.
 func (m *Move) stopAll(ctx context.Context) (possiblyRunning []string) {
 	guests := m.names(func(g *member) bool { return len(m.toStop(g)) > 0 })
 	groups := m.Plan.Order(guests)
@@ -79,14 +86,15 @@ func (m *Move) stop(ctx context.Context, g *member) {
 	m.stops[g] = err
 }
 
-// stopAt stops one domain of a guest. If that does not shut down in time and the plan allows it, its power is cut.
+// stopAt stops one libvirt domain of a guest. If the domain does not shut down in time and the plan allows it, its
+// power is cut.
 func (m *Move) stopAt(ctx context.Context, g *member, i instance) error {
 	name, err := admin.ParseDirectory(i.Directory)
 	if err != nil {
 		return err
 	}
 	at := location{g.source.site, name}
-	leftByEarlierMove := !i.Active && g.hasRunHere() // such a domain has nothing to store
+	leftByEarlierMove := !i.Active && g.hasRunHere() // the guest has run here since, so this domain's state is outdated
 	err = i.host.stop(ctx, at, guest.StopOptions{Timeout: m.Plan.StopTimeout, Abandon: m.Force || leftByEarlierMove})
 	if !errors.Is(err, guest.ErrStillRunning) || !m.Plan.PowerOff {
 		return err
@@ -95,8 +103,9 @@ func (m *Move) stopAt(ctx context.Context, g *member, i instance) error {
 	return i.host.stop(ctx, at, guest.StopOptions{Destroy: true})
 }
 
-// closeDisks tells gateways that a guest whose power was cut will not reconnect. A qemu without its site has to be
-// killed, and its gateway would then keep the disks open for minutes, also at this site.
+// closeDisks tells the gateways that a guest whose power a forced move has cut will not reconnect. A qemu that has lost
+// its site cannot close its disks, and has to be killed. Its gateway would then keep the disks open for minutes, at
+// this site too, which would prevent the guest's start.
 func (m *Move) closeDisks(ctx context.Context, g *member) {
 	stopErr, toldToStop := m.stops[g]
 	powerWasCut := m.Force && toldToStop && stopErr == nil && m.mustStop(g)
@@ -106,7 +115,8 @@ func (m *Move) closeDisks(ctx context.Context, g *member) {
 	}
 }
 
-// returnAll starts the guests that have been stopped in vain where they ran, in the plan's order.
+// returnAll handles the guests whose directories have not moved, in the plan's order. If the move has stopped such a
+// guest, it is started again at the hypervisor where it ran. It returns a result for each guest.
 func (m *Move) returnAll(ctx context.Context, guests []string, r failover.Report) (results []Result) {
 	for _, group := range m.Plan.Order(guests) {
 		for _, name := range group.Guests {
@@ -116,6 +126,7 @@ func (m *Move) returnAll(ctx context.Context, guests []string, r failover.Report
 			if err := m.stops[g]; err != nil {
 				result.Detail = err.Error()
 			}
+			// active shows where the guest ran before the move stopped it.
 			if active := g.active(); len(active) == 0 {
 				result.State = Down
 			} else if err := m.restart(ctx, g, active[0].host); err != nil {

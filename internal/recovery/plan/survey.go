@@ -85,8 +85,10 @@ func (g *member) activeHere() (instance, bool) {
 // isGuest reports whether the directory has a guest: a record, even one that cannot be read, or a running domain.
 func (g *member) isGuest() bool { return fault.CodeOf(g.err) != fault.NotFound || len(g.active()) > 0 }
 
-// hasRunHere reports whether the guest has been started at this site. A start stores the record with the ID of this site's
-// copy. A restore can bring back such a record too, but then the directory has been put back already.
+// hasRunHere reports whether the guest has been started at this site since its directory became primary here. A start
+// writes the ID of this site's copy into the guest's record. A restore can also bring back a record with that ID, so
+// the result is false while a restore runs. Once the restore has completed, the directory needs no further restore
+// anyway.
 func (g *member) hasRunHere() bool {
 	if !g.arrived || g.moment.restoring() {
 		return false
@@ -127,7 +129,9 @@ func each[T any](items []T, limit int, f func(T)) {
 	_ = group.Wait() // there are no errors
 }
 
-// lookAround looks at this site and its hypervisors, and for a move at those of the other sites too.
+// lookAround reads this site's directories, and asks its hypervisors for their guests and free memory. For a fail-over
+// or fail-back, it asks the hypervisors of the other sites too. A hypervisor that does not answer is no error, but has
+// its failure recorded.
 func (s *survey) lookAround(ctx context.Context) (err error) {
 	if s.outline, err = s.storage.outline(ctx, s.Scope); err != nil {
 		return err
@@ -162,6 +166,8 @@ func (s *survey) activeDirectories() (names []events.DirectoryName) {
 	return names
 }
 
+// newMember returns the record of one directory and its guest, with what is already known: this site's copy, and the
+// guest's domains at the hypervisors.
 func (s *survey) newMember(name events.DirectoryName) *member {
 	here := location{s.Here, name}
 	g := &member{name: name, copy: s.copies[name], here: here, source: here, arrived: s.copies[name].primary(), trials: map[*host]trial{}}
@@ -175,7 +181,9 @@ func (s *survey) newMember(name events.DirectoryName) *member {
 	return g
 }
 
-// lookAt makes members those of the survey. It reads each one's record, and tries its start at this site's hypervisors.
+// lookAt examines the guests of the given directories, and stores them in s.members. For each guest, it reads the
+// record, finds the requested point in time if there is one, and makes a dry run of the start at each hypervisor of
+// this site.
 func (s *survey) lookAt(ctx context.Context, members []*member) error {
 	slices.SortFunc(members, func(a, b *member) int { return strings.Compare(a.name.Path, b.name.Path) })
 	s.members = members
@@ -194,8 +202,8 @@ func (s *survey) lookAt(ctx context.Context, members []*member) error {
 	return ctx.Err()
 }
 
-// read fills in a member's record, its definition, and the users of its disks. It returns [fault.NotFound] if the directory
-// has no guest.
+// read reads a guest's record and parses its definition. If no hypervisor was seen to run the guest, it also finds the
+// clients that have its disks open. It returns [fault.NotFound] if the directory has no guest.
 func (s *survey) read(ctx context.Context, g *member) (err error) {
 	g.record, err = s.storage.read(ctx, g.source)
 	switch {
@@ -218,6 +226,7 @@ func (s *survey) read(ctx context.Context, g *member) (err error) {
 		g.users, _ = s.storage.users(ctx, g.here, g.record) // the start asks again, and nothing may hold up a forced move
 	}
 	readAtOtherSite := g.source.site.Client != s.Here.Client
+	// A survivor runs at this site, on the very host that the other site's record permits.
 	if i, runs := g.activeHere(); runs && readAtOtherSite {
 		g.survivor = i.host.hostname(ctx) == g.record.Permit.Host
 	}
@@ -230,7 +239,8 @@ func (s *survey) read(ctx context.Context, g *member) (err error) {
 	return err
 }
 
-// concerns reports whether a guest that the plan names is a part of the command's work.
+// concerns reports whether the command covers a guest that the plan names. That is so if the guest is in the command's
+// scope, --only does not omit it, and it is not one of this site's own guests, which a forced move leaves alone.
 func (s *survey) concerns(guest string) bool {
 	name, err := admin.ParseDirectory(guest)
 	omitted := failover.Goal{Only: s.Only}.Omits(name)
