@@ -91,7 +91,8 @@ func LostFilesText(lost api.LostFiles) string {
 	return text
 }
 
-// UnreadableText describes the first of an image's damaged ranges, and what shows it.
+// UnreadableText describes u, the first damaged range of an image. It also names the snapshots, clones, history and
+// trash that contain the same bad blocks. places is the number of damaged ranges that the image has.
 func UnreadableText(u api.Unreadable, places int) string {
 	var others []string
 	if len(u.Snapshots) > 0 {
@@ -123,7 +124,9 @@ func UnreadableText(u api.Unreadable, places int) string {
 	return text + ": " + u.Cause
 }
 
-// unreadableHint returns the ways to end the damage of a range in the copy at a node.
+// unreadableHint returns the remedies for the unreadable range u in the directory's copy at a node. The first remedy is
+// a repair from another copy. The second, for when no copy has the blocks, is to get rid of everything that contains
+// them.
 func (row Row) unreadableHint(node string, u api.Unreadable) hints.Advice {
 	back := "bring back a copy that has them: they are then repaired automatically"
 	do := hints.Do(back)

@@ -25,11 +25,11 @@ type Cause struct {
 	// Advice is the remedy in words, and may be empty. It leads up to Command, which is one line for a shell.
 	Advice  string `json:"advice,omitempty"`
 	Command string `json:"command"`
-	// Remedy is what those two show. The warnings have the alternatives.
+	// Remedy is the value that Advice and Command are made from. The warnings have the alternative remedies.
 	Remedy hints.Remedy `json:"-"`
 	// Directories are those that it concerns, by name.
 	Directories []string `json:"directories,omitempty"`
-	// Warnings are its own, and Consequences those that end with it.
+	// Warnings report the problem itself. Consequences are further warnings that will end when the problem does.
 	Warnings     []Warning `json:"-"`
 	Consequences []Warning `json:"-"`
 }
@@ -42,7 +42,8 @@ func (c Cause) With(r hints.Remedy) Cause {
 	return c
 }
 
-// Also names the conditions of the consequences, or returns "".
+// Also returns the conditions of the cause's consequences as a comma-separated list, without the cause's own condition.
+// It returns "" if no other condition is left.
 func (c Cause) Also() string {
 	names := map[string]bool{}
 	for _, w := range c.Consequences {
@@ -53,14 +54,16 @@ func (c Cause) Also() string {
 	return strings.Join(slices.Sorted(maps.Keys(names)), ", ")
 }
 
-// effect lists the conditions that another one brings about in the directories, or at the subject, that have it.
+// effect says that the condition in the field of brings about the conditions in the field follows, for the same
+// directories or the same subject.
 type effect struct {
 	of      condition.Name
 	follows []condition.Name
 }
 
-// effects returns the table of consequences. A condition comes before all that follow from it. One that needs a
-// decision of its own while the cause lasts, such as flushes that wait or a journal that fills up, follows from none.
+// effects returns the table of which conditions bring about which other conditions. A row comes before the rows of its
+// consequences. Some conditions need a decision of their own while their cause lasts, such as flushes that wait or a
+// journal that fills up. The table never lists such a condition as a consequence.
 func effects() []effect {
 	overdue := []condition.Name{condition.SnapshotOverdue, condition.BackupOverdue, condition.BackupLagging}
 	and := func(list []condition.Name, more ...condition.Name) []condition.Name { return slices.Concat(list, more) }
@@ -93,7 +96,7 @@ const variantsMax = 3
 type grouping struct {
 	Survey
 	rows map[string]*Row
-	// shared has the directories of the results of [SharedWarnings].
+	// shared has the directories that each warning about a site or a pool concerns. See [SharedWarnings].
 	shared map[problem][]string
 }
 
@@ -102,8 +105,10 @@ type problem struct {
 	about     Subject
 }
 
-// Causes groups the survey's warnings, the worst first. Each warning belongs to exactly one cause. If the map lacks the
-// directories, a command that changes something widens only to a whole pool.
+// Causes groups warnings into causes, so that an operator sees each problem once, with one command. The worst cause
+// comes first, and each warning belongs to exactly one cause. If s.Map does not list the site's directories, it is
+// unknown what else a tree of directories contains. A command that changes something then names either single
+// directories or a whole pool that is affected throughout.
 func (s Survey) Causes(warnings []Warning) (all []Cause) {
 	g := newGrouping(s)
 	groups := g.alike(warnings)
@@ -137,7 +142,7 @@ func newGrouping(s Survey) *grouping {
 			switch c.state {
 			case missing, orphaned, outdated:
 				add(problem{c.condition(), Subject{OfPool, c.of}})
-			case api.ReplicaSilent: // see silenceWarning
+			case api.ReplicaSilent: // a silent site is reported as either stalled or unheard, so index it under both
 				add(problem{condition.ReplicaStalled, Subject{OfSite, c.of}})
 				fallthrough
 			default:
@@ -154,7 +159,7 @@ func (g *grouping) directoriesOf(warnings ...Warning) (names []string) {
 		switch {
 		case w.Directory != "":
 			names = append(names, w.Directory)
-		case w.directories != nil:
+		case w.directories != nil: // the warning of a hindrance lists its directories
 			names = append(names, w.directories...)
 		default:
 			names = append(names, g.shared[problem{w.Condition, w.Subject}]...)
@@ -164,8 +169,8 @@ func (g *grouping) directoriesOf(warnings ...Warning) (names []string) {
 	return slices.Compact(names)
 }
 
-// variant returns what the warnings of one cause have in common, besides their condition: the reason, and the remedy apart
-// from its directory.
+// variant returns a key that tells different causes of one condition apart. The key consists of the warning's reason
+// and its remedy. The directory's name is left out, so that the same problem in two directories yields the same key.
 func variant(w Warning) string {
 	steps := w.Remedies.Steps()
 	switch {
@@ -187,7 +192,10 @@ func variant(w Warning) string {
 	return fmt.Sprint(w.Reason, steps[0].At.Flags(), words)
 }
 
-// alike groups the warnings that say the same of several directories, or that have the same other subject and remedy.
+// alike groups warnings into causes that are not described yet. Warnings share a group if they have the same condition
+// and the same variant, which is their reason and remedy. Warnings about directories may name different directories,
+// while other warnings must have the same subject. If a condition has more than variantsMax variants, its variants are
+// merged into one group.
 func (g *grouping) alike(warnings []Warning) (groups []*Cause) {
 	type key struct {
 		problem
@@ -224,8 +232,9 @@ func (g *grouping) alike(warnings []Warning) (groups []*Cause) {
 	return groups
 }
 
-// absorb moves from the other groups to a cause the warnings that it explains. follows are the conditions that it can
-// bring about.
+// absorb takes the warnings that the cause root explains out of the other groups, and adds them to the consequences of
+// root. follows lists the conditions that root can bring about. In general, root explains a warning of such a condition
+// if root affects every directory that the warning concerns.
 func (g *grouping) absorb(root *Cause, follows []condition.Name, groups []*Cause) {
 	first := root.Warnings[0]
 	reach := g.reach(root)
@@ -265,10 +274,11 @@ func (g *grouping) absorb(root *Cause, follows []condition.Name, groups []*Cause
 	}
 }
 
-// isSite reports whether a warning is about another site that it names.
+// isSite reports whether the subject of a warning is another site whose name is known.
 func isSite(w Warning) bool { return w.Subject.Kind == OfSite && w.Subject.Name != "" }
 
-// reach returns the directories in which a cause has consequences.
+// reach returns the set of directories in which a cause can have consequences. These are the directories of its own
+// warnings, and the directories that wait for the peer, node or quorum whose absence the cause reports.
 func (g *grouping) reach(c *Cause) map[string]bool {
 	first := c.Warnings[0]
 	reach := setOf(g.directoriesOf(c.Warnings...))
@@ -288,7 +298,7 @@ func (g *grouping) reach(c *Cause) map[string]bool {
 		replacedSite := c.Condition == condition.PrimaryReplaced && row.Replaces != nil
 		lostSite := c.Condition == condition.ReplicaUnheard && row.lostSite != ""
 		if replacedSite || lostSite {
-			cutOff[row.Pool()] = true // they can get replicas once that site follows again
+			cutOff[row.Pool()] = true // the pool's directories can get replicas only once that site follows again
 		}
 	}
 
@@ -308,7 +318,8 @@ func (g *grouping) isUnreachable(site string) bool {
 	return slices.ContainsFunc(g.Details.Contacts.Peers, func(p api.Contact) bool { return p.Site == site && p.State == api.Unreachable })
 }
 
-// describe fills in a cause from its warnings.
+// describe completes a cause that has only its condition, warnings and consequences. It sets the worst rank among them,
+// one subject and one message that stand for all the warnings, the affected directories, and the remedy.
 func (g *grouping) describe(c Cause) Cause {
 	first := c.Warnings[0]
 	all := slices.Concat(c.Warnings, c.Consequences)

@@ -8,8 +8,9 @@ import (
 	"tidemark/internal/status/condition"
 )
 
-// lookAfter returns the remedy for a cause that has no command to paste: what a person must do, and then a command that
-// only shows something. It says what that command adds.
+// lookAfter returns the remedy for a cause that has no repair command that is safe to paste. The remedy's text begins
+// with byHand, which is what a person must do, and ends with what the remedy's command shows. That command changes
+// nothing. It is specific to the condition if possible, and else `status --all`.
 func (g *grouping) lookAfter(byHand hints.Advice, c Cause) hints.Remedy {
 	first := c.Warnings[0]
 	purpose, steps := g.look(c)
@@ -31,7 +32,8 @@ func (g *grouping) lookAfter(byHand hints.Advice, c Cause) hints.Remedy {
 	return hints.Remedy{Purpose: purpose, Steps: steps}
 }
 
-// look returns the command that tells more about a cause than its warnings do, if there is one.
+// look returns a read-only command that tells more about a cause than its warnings do, and the words that introduce the
+// command. steps is empty if there is no such command.
 func (g *grouping) look(c Cause) (purpose string, steps hints.Line) {
 	each := func(words ...string) hints.Line {
 		return forScopes(hints.Here(append(words, anyDirectory)...), enclosing(c.Directories))

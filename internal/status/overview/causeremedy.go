@@ -15,7 +15,7 @@ import (
 // anyDirectory stands for the directory in a step. No name equals it.
 const anyDirectory = "/"
 
-// isBlank reports whether the operator has to replace a word.
+// isBlank reports whether a word of a command is a placeholder that the operator has to fill in.
 func isBlank(word string) bool {
 	return slices.Contains([]string{"AGE", "FILE", "SIZE", "NAME", "SITE"}, word)
 }
@@ -25,11 +25,13 @@ const ShowAll = "tidemark status --all"
 
 func showAll() hints.Line { return hints.Line{hints.Here("status", "--all")} }
 
-// remedy returns the one command for a cause, and the words that lead up to it. It is the first that the warnings
-// offer, if that is right for all their directories and gives nothing up. Otherwise it shows more.
+// remedy returns the one command that status prints for a cause, with the words that introduce it. directories are
+// those of the cause's own warnings. A fail-over or fail-back has priority. Next comes the first command that the
+// warnings offer, provided that it suits all the directories and gives nothing up. Otherwise the command only shows
+// more information.
 func (g *grouping) remedy(c Cause, directories []string) hints.Remedy {
 	if move := g.moveRemedy(c, directories); len(move.Steps) > 0 {
-		move.Purpose = g.obstacleTo(nil) + move.Purpose // it words an unreachable site itself
+		move.Purpose = g.obstacleTo(nil) + move.Purpose // nil, because the purpose already mentions an unreachable site
 		return move
 	}
 	first := c.Warnings[0]
@@ -65,7 +67,8 @@ func (g *grouping) remedy(c Cause, directories []string) hints.Remedy {
 	return r
 }
 
-// obstacleTo says what must happen before some steps can work, or returns "".
+// obstacleTo returns a prefix for a remedy's text that says what must happen before the steps can work: an unreachable
+// site must return, or this site must regain its quorum. It returns "" if nothing is in the way.
 func (g *grouping) obstacleTo(steps hints.Line) string {
 	for _, s := range steps {
 		if g.isUnreachable(s.At.Site) {
@@ -78,8 +81,9 @@ func (g *grouping) obstacleTo(steps hints.Line) string {
 	return ""
 }
 
-// firstOffer returns as offer a warning's first remedy that can be pasted on any machine, or zero. byHand are the remedies
-// before that one.
+// firstOffer splits a warning's remedies. offer is the first remedy with a command that can be run on any machine, or
+// zero if there is no such remedy. byHand are the remedies before offer, which have no command or need a particular
+// machine.
 func firstOffer(w Warning) (byHand hints.Advice, offer hints.Remedy) {
 	for i, r := range w.Remedies {
 		if len(r.Steps) > 0 && r.Host() == "" {
@@ -89,13 +93,15 @@ func firstOffer(w Warning) (byHand hints.Advice, offer hints.Remedy) {
 	return w.Remedies, offer
 }
 
-// leadOf returns the words that lead up to a warning's first offer.
+// leadOf returns the text of a warning's remedies up to the first command that can be run on any machine.
 func leadOf(w Warning) string {
 	byHand, offer := firstOffer(w)
 	return byHand.Or(offer.Purpose).String()
 }
 
-// purpose says what the command of a cause does, if its warnings have that in a comment after it.
+// purpose returns an introduction for offer, the command of a cause whose warnings have no introduction for it. The
+// text says what the command gives up and does, which a warning shows only as a shell comment after the command. For
+// several split brains, it sums up the loss over all their directories. It returns "" if there is nothing to say.
 func (g *grouping) purpose(c Cause, offer hints.Remedy) string {
 	first := c.Warnings[0]
 	row := g.rows[first.Directory]
@@ -113,19 +119,21 @@ func (g *grouping) purpose(c Cause, offer hints.Remedy) string {
 	return ""
 }
 
-// needsThought reports whether a step must not be pasted as it is: it has a blank, or gives something up for good.
+// needsThought reports whether a command must not be pasted as it is, because it has a placeholder to fill in or gives
+// something up for good.
 func needsThought(s hints.Step) bool {
 	return slices.ContainsFunc(s.Words, isBlank) || s.Destroys()
 }
 
-// hidesCause reports whether a step ends a condition and repairs nothing: the guest still gets errors, the image still
-// lacks the writes, or the copy is still missing.
+// hidesCause reports whether the command s would make the warning for condition c disappear without repairing anything:
+// the guest would still get errors, the image would still lack the writes, or the copy would still be missing.
 func hidesCause(c condition.Name, s hints.Step) bool {
 	return s.Is("image rename", "cluster set") || (s.Is("client clear") && c != condition.ClientAway)
 }
 
-// moveRemedy returns the remedy for a primary site that is silent, or for this site after another has replaced it. For any
-// other cause, the remedy has no steps.
+// moveRemedy returns the remedy for a cause that is ended by changing which site is primary of the directories. If the
+// primary's site is silent, the remedy is the dry run of a forced fail-over. After a forced fail-over, it is usually a
+// fail-back. For any other cause, the remedy has no steps.
 func (g *grouping) moveRemedy(c Cause, directories []string) hints.Remedy {
 	// only returns those of the directories whose rows match.
 	only := func(keep func(*Row) bool) []string {
@@ -139,8 +147,8 @@ func (g *grouping) moveRemedy(c Cause, directories []string) hints.Remedy {
 	var advice, site string
 	verb := "failback"
 	switch {
-	case c.Warnings[0].IsAtPeer(): // nothing is moved
-	case replaced && first.Replaces != nil:
+	case c.Warnings[0].IsAtPeer(): // the other site answers and has reported a hindrance, so nothing is moved
+	case replaced && first.Replaces != nil: // this site is the successor
 		site = first.Replaces.Site
 		moved = only(func(r *Row) bool { return r.Replaces != nil && r.Replaces.Site == site })
 		advice = "give it what was written here, and move the work back there"
@@ -152,7 +160,7 @@ func (g *grouping) moveRemedy(c Cause, directories []string) hints.Remedy {
 	case replaced && first.wasRemoved():
 		followed := first.Replaced.Followed
 		return g.removedRemedy(followed, only(func(r *Row) bool { return r.wasRemoved() && r.Replaced.Followed == followed }))
-	case replaced && first.Replaced != nil && first.Replaced.Followed:
+	case replaced && first.Replaced != nil && first.Replaced.Followed: // the successor follows this site again
 		followed := only(func(r *Row) bool { return r.Replaced != nil && r.Replaced.Followed })
 		return inTurn(takeWritesAgain, lists.Map(g.Map.exactly(followed, sparesNone), overrule))
 	case c.Condition == condition.ReplicaUnheard:
@@ -181,8 +189,10 @@ func (g *grouping) moveRemedy(c Cause, directories []string) hints.Remedy {
 	return inTurn(advice, command)
 }
 
-// moveCommand returns a line that moves some directories to a site, and no others. An empty site is this one. If they
-// are too many to name, it returns the dry run of a wider scope, and exact is false.
+// moveCommand returns the commands that make a site the primary of the directories in moved, and of no others. verb is
+// "failover" or "failback", and an empty site means this site. The commands name the directories, or scopes: trees that
+// contain the directories. If either form would be too long, moveCommand returns the dry run of a wider scope, and
+// exact is false.
 func (g *grouping) moveCommand(site, verb string, moved, flags []string) (command hints.Line, exact bool) {
 	// A scope may contain a directory that the command would not move anyway.
 	spared := func(d api.Directory) bool {
@@ -213,7 +223,8 @@ func (g *grouping) moveCommand(site, verb string, moved, flags []string) (comman
 	return lists.Map(scopes, func(scope string) hints.Step { return g.Map.moveOf(site, verb, scope, nil, flags...) }), exact
 }
 
-// canTakeOver reports whether a replica is whole, and the silent site is its primary and not one on the way there.
+// canTakeOver reports whether a forced fail-over is an option for this replica. The replica must be promotable, and the
+// site that has fallen silent must be its primary, not a site that only relays the primary's journal.
 func (row Row) canTakeOver() bool {
 	o := row.Outage
 	if o == nil || o.Site == "" || o.Relay != "" {
@@ -222,12 +233,14 @@ func (row Row) canTakeOver() bool {
 	return (row.Primary == o.Site || row.Demoted) && !row.Unpromotable
 }
 
-// promotedOver reports whether another site was promoted over this one, and has the history to keep.
+// promotedOver reports whether another site was promoted over this site, and that site's history is the one to keep.
 func (row Row) promotedOver() bool {
 	return (row.Replaced != nil && !row.Replaced.Followed) || (row.Split != nil && FailbackHint(row.Directory, row.Split) != nil)
 }
 
-// widened returns the command that does for several directories what their warnings offer for each, or nil.
+// widened returns commands that apply the first command of each warning to all the directories at once. Where the
+// command accepts a tree of directories and that is safe, it names trees. It returns nil if the warnings offer
+// different commands, or if too many commands would be needed.
 func (g *grouping) widened(warnings []Warning, directories []string) hints.Line {
 	step := commonStep(warnings, directories)
 	switch {
@@ -239,10 +252,10 @@ func (g *grouping) widened(warnings []Warning, directories []string) hints.Line 
 		"image list", "history "+anyDirectory): // these only show something, so a wider scope does no harm
 		return forScopes(step, enclosing(directories))
 	case step.Is("mirror resync") && !step.Has("--from") && !slices.ContainsFunc(directories, g.treeResyncOmits):
-		// Of a tree, it takes only the directories that need it.
+		// The resync of a tree skips the directories that need no resync.
 		spared := func(d api.Directory) bool { return g.rows[d.Name] == nil || g.rows[d.Name].needsNoResync() }
 		return forScopes(step, g.Map.exactly(directories, spared))
-	case step.Is("mirror resume"): // it changes nothing that is not paused, and the next status has the rest
+	case step.Is("mirror resume"): // it affects only paused directories; the next status shows those that do not fit
 		scopes := g.Map.exactly(directories, func(d api.Directory) bool { return !d.Paused })
 		return forScopes(step, scopes[:min(len(scopes), namesShown)])
 	case step.Is("mirror add", "mirror set", "mirror verify", "mirror promote "+anyDirectory,
@@ -252,7 +265,8 @@ func (g *grouping) widened(warnings []Warning, directories []string) hints.Line 
 	return forScopes(step, lists.Map(directories, hints.Directory))
 }
 
-// treeResyncOmits reports whether a replica is resynced only if it is named alone.
+// treeResyncOmits reports whether `mirror resync` of a whole tree would skip a directory, because its replica is not
+// known to need a resync. The command resyncs such a replica only if it names just that directory.
 func (g *grouping) treeResyncOmits(directory string) bool {
 	row := g.rows[directory]
 	return row != nil && row.Role == events.Slave && !row.NeedsResync()
@@ -263,8 +277,9 @@ func (row Row) needsNoResync() bool {
 	return !unhealthy || !rank.Critical()
 }
 
-// commonStep returns the step that all warnings offer first, with [anyDirectory] in place of its directory. It returns zero
-// if their steps differ in more than that.
+// commonStep returns the command that every warning offers first, with the placeholder [anyDirectory] in place of the
+// directory's name. It returns the zero step if a warning offers no command, or if the commands differ in more than the
+// directory.
 func commonStep(warnings []Warning, directories []string) (common hints.Step) {
 	names := setOf(slices.Concat(directories, lists.Map(directories, hints.Directory)))
 	for _, w := range warnings {
@@ -286,7 +301,8 @@ func commonStep(warnings []Warning, directories []string) (common hints.Step) {
 	return common
 }
 
-// forScopes returns a line that runs a step for each of a few scopes, or nil if there are too many.
+// forScopes repeats a command for each scope, which is a directory or a tree of directories. The scope replaces the
+// placeholder [anyDirectory] in the command. forScopes returns nil if the scopes are too many for one line.
 func forScopes(step hints.Step, scopes []string) hints.Line {
 	if len(scopes) > namesShown {
 		return nil
@@ -301,7 +317,8 @@ func orShowAll(steps hints.Line) hints.Line {
 	return steps
 }
 
-// SingleMasterCommand returns the command that gives some directories more masters, or else one that shows them.
+// SingleMasterCommand returns the command line that gives the directories a safe number of masters. If that would take
+// too many commands, it returns `status --all`.
 func (s Survey) SingleMasterCommand(directories []string) string {
 	step := hints.Here("cluster", "set", anyDirectory, "--masters", strconv.Itoa(api.SafeMasters))
 	return orShowAll(forScopes(step, s.Map.exactly(directories, sparesNone))).String()

@@ -22,12 +22,16 @@ func ancestors(directory string) (all []string) {
 	return append(all, directory)
 }
 
-// enclosing returns, for each pool, the smallest scope that contains some directories.
+// enclosing returns one scope for each pool that the directories are in. A scope is a command's argument that names one
+// directory, or a tree as in "vms/web/...". Each scope is the smallest that contains the given directories of its pool,
+// and may contain other directories too.
 func enclosing(directories []string) []string {
 	return scopesBy(directories, func(name string) string { return ancestors(name)[0] })
 }
 
-// scopesBy returns the smallest scope for each set of directories that have the same key. No set may span pools.
+// scopesBy groups directories by key, and returns a command's argument for each group: the directory itself if it is
+// alone, and else the smallest tree that contains the group, as in "vms/web/...". Directories of different pools must
+// have different keys.
 func scopesBy(directories []string, key func(string) string) (scopes []string) {
 	sets := map[string][]string{}
 	for _, name := range directories {
@@ -49,10 +53,13 @@ func scopesBy(directories []string, key func(string) string) (scopes []string) {
 	return scopes
 }
 
-// Scopes returns the fewest scopes that contain some directories, and none of some others.
+// Scopes returns the fewest directory names and trees, such as "vms/web/...", that together contain all of directories
+// and none of others.
 func Scopes(directories, others []string) []string { return scopesWithout(directories, others, nil) }
 
-// scopesWithout is [Scopes], but names no tree in the pools that may have further directories.
+// scopesWithout returns the fewest directory names and trees, such as "vms/web/...", that together contain all of
+// directories and none of others. incomplete marks the pools whose directories are not all known. In such a pool it
+// names each directory singly, because a tree might contain an unknown directory.
 func scopesWithout(directories, others []string, incomplete map[string]bool) []string {
 	mixed := map[string]bool{} // the roots of the trees that contain one of the others
 	for _, name := range others {
@@ -71,7 +78,9 @@ func scopesWithout(directories, others []string, incomplete map[string]bool) []s
 	})
 }
 
-// exactly returns the fewest scopes that contain some directories, and no others except those that a command spares.
+// exactly returns the fewest scopes with which a command affects the given directories and no others. A scope is a
+// directory's name, or a tree such as "vms/web/...". spares reports whether the command would leave a directory
+// unchanged anyway, so that a tree may contain it.
 func (m Map) exactly(directories []string, spares func(api.Directory) bool) []string {
 	wanted := setOf(directories)
 	known := map[string]int{}       // by pool: how many of its directories are known by name

@@ -16,8 +16,9 @@ import (
 	"tidemark/internal/status/condition"
 )
 
-// withMembers adds to known the copies at this site's nodes that the directory's host does not list, and corrects the
-// roles of the listed ones in place.
+// withMembers completes known, the copies that a directory's host lists, from c, which is policy's view of the
+// directory's copies at this site's nodes. It appends the copies that known lacks, and corrects the roles of the listed
+// standbys in place. c is nil for a directory without standbys.
 func withMembers(known []Copy, c *api.Cluster) []Copy {
 	if c == nil {
 		return known
@@ -112,7 +113,8 @@ func regainQuorumHint() hints.Advice {
 	return hints.Do("start the other nodes").Or("repair the network between them")
 }
 
-// ifChangeable returns a hint that changes the site's settings or nodes, unless the site has no quorum to record that.
+// ifChangeable returns hint, which is advice to change the site's settings or nodes. A site without a quorum cannot
+// record such a change, so in that case it returns the advice to regain the quorum.
 func (row Row) ifChangeable(hint hints.Advice) hints.Advice {
 	if row.siteLacksQuorum {
 		return regainQuorumHint()
@@ -186,14 +188,17 @@ func (row Row) clientWarnings() (found []Warning) {
 	return found
 }
 
-// absence is the warning for a client that is not served. Its remedies are repair, if that is set, and then the command
-// `client VERB` for a purpose. A client that is evicted and still runs has no verb: if it were cleared it would join
-// again, and be evicted again. Its images are cleared instead.
+// absence has the texts of the warning for a client that is not served. The first remedy is repair, which is advice
+// without a command and may be empty. The second is the command `client VERB`, which purpose introduces. verb is empty
+// for an evicted client that still runs: if that client were cleared, it would join again and be evicted again. The
+// command then clears its images instead.
 type absence struct {
 	condition                   condition.Name
 	what, repair, purpose, verb string
 }
 
+// hint returns the remedies for clients of a directory that are absent in the same way. The commands run `client VERB`
+// for each client. If the absence has no verb, they clear each image that the clients have lost instead.
 func (a absence) hint(directory string, clients []api.KnownClient) (do hints.Advice) {
 	var commands hints.Line
 	for _, c := range clients {
@@ -216,7 +221,8 @@ func (a absence) hint(directory string, clients []api.KnownClient) (do hints.Adv
 	return do
 }
 
-// absenceOf classifies a client that is not served.
+// absenceOf returns the condition, description and remedies for a client that is away or evicted. A client counts as
+// superseded if other writers have taken over all the images that it has lost.
 func absenceOf(c api.KnownClient) absence {
 	// A forced fail-over may have lost the record that the client has left.
 	const ifGone = "if it runs without these guests or is gone for good"

@@ -11,7 +11,8 @@ import (
 	"tidemark/internal/status/condition"
 )
 
-// Recorded returns the warning that an event or the record of sent messages stores. Those formats have only texts.
+// Recorded rebuilds a warning from the form in which an event, or the record of sent messages, stores it. That form has
+// only texts: what is the subject, and do is the remedy.
 func Recorded(c condition.Name, what, message, do string) Warning {
 	// The subject is the one whose text equals what, or else just that name.
 	about := Named(what)
@@ -29,16 +30,18 @@ func Recorded(c condition.Name, what, message, do string) Warning {
 	return w
 }
 
-// hasEarlierUsers reports whether a connection's last error shows that the server has the users of release 0.4.0 or earlier.
-// Each request for the receivers would then wait for its timeout, and its refusal would hide that of a compaction. NATS
-// names the refused subject only in its text.
+// hasEarlierUsers reports whether a connection's last error shows that the NATS server still has the user permissions
+// of release 0.4.0 or earlier. Such a server refuses the request for the receivers of notifications, so the caller
+// should not send it. Each attempt would wait for its timeout, and would overwrite the connection's last error, which
+// may show that a stream's compaction was refused. The function searches the error's text, because NATS names the
+// refused subject only there.
 func hasEarlierUsers(last error) bool {
 	return errors.Is(last, nats.ErrPermissionViolation) &&
 		(strings.Contains(last.Error(), api.NotifyList.Name) || strings.Contains(last.Error(), "$JS.API.STREAM."))
 }
 
-// failedAtItsNode reports whether a node has a stalled directory, and cannot open it. Up to release 0.5.0, only the start
-// of the error tells.
+// failedAtItsNode reports whether a stalled directory has a node that fails to open it, as opposed to having no node.
+// Releases up to 0.5.0 send no diagnosis, so only the start of their error text shows this.
 func (m Mirror) failedAtItsNode() bool {
 	return m.diagnosis != nil || strings.HasPrefix(m.Error, "directory "+m.Directory)
 }

@@ -35,8 +35,10 @@ type Details struct {
 	Failed []condition.Source
 }
 
-// FetchDetails sends its requests concurrently, and omits what does not arrive within timeout. A request that no service
-// listens for has not failed: earlier releases and external NATS servers do not serve all of them.
+// FetchDetails asks the site about its peers, receivers of notifications, certificates and NATS servers. It sends the
+// requests concurrently. If a request fails or exceeds timeout, its part stays empty and its source is listed in
+// d.Failed. A request that is denied, or that no service listens for, does not count as failed: earlier releases and
+// external NATS servers do not serve every request.
 func FetchDetails(ctx context.Context, nc *nats.Conn, timeout time.Duration) (d Details) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -97,7 +99,9 @@ func (d Details) warnings() []Warning {
 		linkWarnings(linksOf(d.Damaged)), troubleWarnings(d.Troubles), d.serverWarnings(), ReceiverWarnings(d.Receivers...))
 }
 
-// serverWarnings reports the resources of each embedded NATS server, or of the one that answered for an earlier release.
+// serverWarnings reports the embedded NATS servers that lack disk space, connections or their address. d.Damaged has a
+// report from each server's node, damaged or not. Earlier releases omit these facts from that report, so the function
+// then uses d.Log, the answer of a single server.
 func (d Details) serverWarnings() (found []Warning) {
 	if !slices.ContainsFunc(d.Damaged, func(node api.DamagedBlocks) bool { return node.Log != nil }) {
 		return logWarnings(d.Log)
@@ -200,7 +204,9 @@ func troubleWarnings(troubles []api.ServerTrouble) (found []Warning) {
 	return found
 }
 
-// logWarnings warns if an embedded NATS server lacks its address, connections or disk space, or has refused a front log.
+// logWarnings warns if an embedded NATS server has a full disk, cannot listen on its address, or is running out of
+// connections. It also warns of each refused front log, which is a file of acknowledged writes that could not be
+// applied.
 func logWarnings(info api.LogInfoReply) (found []Warning) {
 	warn := func(c condition.Name, message, do string) {
 		found = append(found, Warn(c, Subject{Kind: OfNATS}, message, hints.Do(do)))

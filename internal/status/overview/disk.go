@@ -25,7 +25,9 @@ const (
 	fillingFreeDivisor = 5
 )
 
-// DiskFilling reports whether a disk needs attention: it is nearly full, or has little left and will be full soon.
+// DiskFilling reports whether a disk needs attention: either it is nearly full, or it has little space left and will be
+// full soon at its present growth. "Soon" is at most a day, and is shorter if the growth has been observed only
+// briefly.
 func DiskFilling(d api.Disk) bool {
 	hasForecast := d.FullIn > 0 && d.Observed >= fillingWindow.Seconds()
 	horizon := min(fillingHorizon.Seconds(), fillingReach*d.Observed)
@@ -35,15 +37,18 @@ func DiskFilling(d api.Disk) bool {
 
 func hasLittleLeft(d api.Disk) bool { return d.FreeBytes < d.TotalBytes/fillingFreeDivisor }
 
-// mayStillFill reports whether a disk may lack its warning only because its growth has not been observed for long enough.
+// mayStillFill reports whether a disk with little free space may lack a warning only because its growth has not been
+// observed for long enough. That is so if its process has only just begun to sample it, or if the forecast is that it
+// fills within a day.
 func mayStillFill(d api.Disk) bool {
 	justStarted := d.Sampled < fillingHorizon.Seconds()/fillingReach
 	grows := d.FullIn > 0 && d.FullIn <= fillingHorizon.Seconds()
 	return hasLittleLeft(d) && (justStarted || grows)
 }
 
-// fullerDisk chooses between the disks that two services of a node report: the only one that is filling, or else the one
-// with less free space. a may be the zero value.
+// fullerDisk returns the more critical of two disks that services of one node report. If exactly one disk is filling,
+// it returns that disk, and otherwise the disk with less free space. The first argument may be zero, which means no
+// disk.
 func fullerDisk(a, b api.Disk) api.Disk {
 	aFills, bFills := DiskFilling(a), DiskFilling(b)
 	switch {

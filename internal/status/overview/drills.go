@@ -11,7 +11,8 @@ import (
 	"tidemark/internal/status/condition"
 )
 
-// DrillWarnings reports a plan whose last drill has failed or is too old, and clones that no running drill explains.
+// DrillWarnings reports a recovery plan whose last drill, a test start of its guests on clones, has failed or is too
+// long ago. It also reports clones that remain although no drill is running.
 func DrillWarnings(p api.PlanDrills) (found []Warning) {
 	plan := Named("plan " + p.Plan)
 	show := hints.Here("drill", "list")

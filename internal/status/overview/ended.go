@@ -17,7 +17,8 @@ func EndText(e events.DirectoryEnd) string {
 	return "site " + e.Site + " removed the directory at " + e.At.Time().Format(time.RFC3339)
 }
 
-// endDescription describes a replica for which hasEnded holds.
+// endDescription describes a replica whose primary has removed the directory or is removing it. Unless the operator has
+// already chosen to keep the copy, the text for a finished removal includes the choices.
 func (m Mirror) endDescription() string {
 	switch {
 	case m.Ended == nil:
@@ -28,6 +29,8 @@ func (m Mirror) endDescription() string {
 	return EndText(*m.Ended) + "; " + m.endChoices().String()
 }
 
+// endChoices returns the operator's choices for a replica whose primary has removed the directory: keep the copy,
+// delete it, or make it the primary.
 func (m Mirror) endChoices() hints.Advice {
 	name := hints.Directory(m.Directory)
 	free := hints.Line{hints.Here("mirror", "remove", "--ended", name)}
@@ -38,7 +41,9 @@ func (m Mirror) endChoices() hints.Advice {
 		Or("revive the directory here", hints.Here("mirror", "promote", "--force", name))
 }
 
-// endWarnings replaces the warnings of a replica that has ended. It cannot lag, and its schedules have nothing to do.
+// endWarnings returns all warnings of a replica whose primary has removed the directory or is removing it. Most of the
+// usual checks are skipped, because such a replica cannot lag and its schedules have nothing to do. After the removal,
+// one warning asks the operator to decide what happens to the copy.
 func (row Row) endWarnings() []Warning {
 	found := append(row.damageWarnings(), row.clusterWarnings()...)
 	if row.Ended == nil {

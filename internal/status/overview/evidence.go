@@ -9,8 +9,9 @@ import (
 	"tidemark/internal/status/condition"
 )
 
-// Covers reports whether the survey would show a warning if its condition still held. If it does not, the warning may be
-// missing only because a report is. A subject that was removed is covered.
+// Covers reports whether the survey has all the reports that would show the warning w if its problem still existed. The
+// caller can then conclude from the absence of w that the problem has ended. If the result is false, w may be absent
+// only because a report is missing. A warning whose subject has been removed is covered.
 func (s Survey) Covers(w Warning) bool {
 	if s.Map.Site.NoQuorum { // the map is stale
 		return w.Condition == condition.MonitoringBlind
@@ -36,13 +37,16 @@ func (s Survey) Covers(w Warning) bool {
 		return !slices.Contains(s.Details.Failed, condition.Nodes)
 	case len(s.Reports.Silent) > 0: // what is left comes from the hosts of directories
 		return false
-	case strings.HasPrefix(string(w.Condition), "guest_"): // any open copy knows, also a replaced primary or one without replicas
+	case strings.HasPrefix(string(w.Condition), "guest_"):
+		// Every open copy reports on its guest, even a replaced primary. A row without contents has no such report.
 		return !slices.ContainsFunc(s.Rows, func(row Row) bool { return row.contents == nil && s.dependsOn(w, row) })
 	}
 	return !slices.ContainsFunc(s.Rows, func(row Row) bool { return row.isUnsettled() && s.dependsOn(w, row) })
 }
 
-// UncheckedOf names those of a host's directories whose status does not show every problem.
+// UncheckedOf names the directories of a host for which the absence of a warning proves nothing yet. u.Backups has the
+// directories with a backup that the host has not tried yet. u.Guests has the directories whose guest's current
+// hypervisor has not reported.
 func UncheckedOf(all []api.ReportedStatus) (u api.Unchecked) {
 	for _, d := range all {
 		if slices.ContainsFunc(d.Backups, func(b api.LastBackup) bool { return b.Untried }) {
@@ -62,8 +66,10 @@ func (r *Reports) addUnchecked(report api.Report) {
 	r.Unchecked.Guests = append(r.Unchecked.Guests, report.Unchecked.Guests...)
 }
 
-// isUnchecked reports whether a host answers, but has not measured what a warning is about. A restart makes it forget
-// its measurements, and some need another machine.
+// isUnchecked reports whether the problem of warning w could still exist unnoticed, although the responsible host
+// answers. A host forgets its measurements when it restarts, such as a disk's growth or a backup's result. Other
+// problems show only through another machine: a split brain through the other site, and a guest's trouble through its
+// hypervisor.
 func (s Survey) isUnchecked(w Warning) bool {
 	switch w.Condition {
 	case condition.DiskFilling:
@@ -100,7 +106,9 @@ func (s Survey) sharesPool(site string, row Row) bool {
 	return slices.ContainsFunc(s.Map.Peers, func(p PoolPeer) bool { return p.Site == site && p.Pool == row.Pool() })
 }
 
-// lacksNode reports whether a node is silent that may be the only one to know of a warning.
+// lacksNode reports whether a silent node may be the only node that knows of warning w. That is so if w is about the
+// silent node, or is of a kind that any single node may raise. Nodes that have been silent for [SilenceRetention] no
+// longer count.
 func (s Survey) lacksNode(w Warning) bool {
 	atAnyNode := w.Subject.Kind == OfNATS || w.Condition == condition.WritesStranded || w.Condition == condition.BackupDamaged
 	return slices.ContainsFunc(s.Map.Site.Silent, func(i api.Instance) bool {

@@ -48,7 +48,8 @@ type Map struct {
 // it returns this machine's.
 func (m Map) Now() time.Time { return time.Now().Add(m.clockLead) }
 
-// FetchOutline fetches the map without its directories.
+// FetchOutline fetches the map, which is policy's view of the site, without the list of directories. The result has the
+// site's services, pools, peers and webhooks. A failure to fetch the webhooks is not an error.
 func FetchOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
 	if m.Site, err = api.SiteInfo.Call(ctx, api.ToSite(nc), api.Nothing{}); err != nil {
 		return m, err
@@ -144,7 +145,8 @@ type Silence struct {
 	Err error
 }
 
-// FetchReports fetches every host's report. If unusual is set, the reports omit the healthy directories.
+// FetchReports asks each of the instances that hosts directories for its report, and combines the reports. Hosts that
+// fail to reply in time are listed in the result's Silent. If unusual is set, the reports omit the healthy directories.
 func FetchReports(ctx context.Context, nc *nats.Conn, instances []api.Instance, unusual bool) Reports {
 	hosts := slices.DeleteFunc(slices.Clone(instances), func(i api.Instance) bool {
 		return i.Service != events.ServiceJournal && i.Service != events.ServiceReplayer
@@ -207,8 +209,8 @@ func (r Reports) Rows(directories []api.Directory) []Row {
 	return rows
 }
 
-// Warnings reports diverged copies, stuck soft masters, disks, faults of NATS, damaged backups, and the hosts that
-// received the request but gave no report.
+// Warnings reports diverged copies, soft masters that cannot deliver their writes, disks that are filling, faults of
+// NATS, and damaged backups. It also reports the hosts that received the request for a report but gave none.
 func (r Reports) Warnings() []Warning {
 	found := slices.Concat(r.divergedWarnings(), r.softWarnings(), r.diskWarnings(), r.natsWarnings(), r.repositoryWarnings())
 	for _, s := range r.Silent {
@@ -230,14 +232,16 @@ type Brief struct {
 	Copies        map[string]api.CopyCount // as in [api.Summary]
 }
 
-// NeedsDirectories reports whether more directories have problems than a command can name. [Survey.Causes] then needs
-// the map's directories to tell which trees contain no others.
+// NeedsDirectories reports whether more directories have problems than a command can name one by one. [Survey.Causes]
+// then wants to name whole trees, and needs the list of all directories to check that a tree contains only affected
+// directories.
 func (b Brief) NeedsDirectories() bool {
 	return len(b.Rows)-lists.Count(b.Rows, Row.Healthy) > namesShown
 }
 
-// FetchBrief fetches the unusual directories. complete is false if the hosts have fewer directories than the map
-// assigns to them. Only the full listing then shows which are missing.
+// FetchBrief fetches only the unusual directories: those that are unhealthy, or are not at their assigned node.
+// complete is false if the result may miss a problem, for example because a host has fewer directories than policy has
+// assigned to it. The caller must then fetch the full listing.
 func FetchBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b Brief, complete bool, err error) {
 	reported := make(chan Reports, 1)
 	go func() { reported <- FetchReports(ctx, nc, instances, true) }()
@@ -266,9 +270,10 @@ func FetchBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b
 	return b, b.Reports.covers(summary), nil
 }
 
-// covers reports whether the reports account for the summary: each host either has at least as many directories as the
-// map assigns to it, or hangs, which is reported separately. It also returns false if a directory is unusual only
-// because of a standby, since its healthy owner omits it.
+// covers reports whether the hosts' brief reports, which omit healthy directories, suffice together with policy's
+// summary s to show every problem. Each host must have at least as many directories as policy has assigned to it,
+// unless the host hangs, which gets its own warning. The reports also do not suffice if only a standby of a directory
+// has a problem, because the healthy owner has then omitted the directory's status.
 func (r Reports) covers(s api.Summary) bool {
 	for _, d := range s.Unusual {
 		_, reported := r.Statuses[d.ID]
@@ -298,6 +303,7 @@ func (r Reports) Hangs(node, service string) bool {
 	})
 }
 
+// inParallel calls f for each i from 0 to n-1, with at most requestsMax calls at a time, and waits for all calls.
 func inParallel(n int, f func(i int)) {
 	slots := make(chan struct{}, requestsMax)
 	var running sync.WaitGroup

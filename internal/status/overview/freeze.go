@@ -8,7 +8,8 @@ import (
 	"tidemark/internal/status/condition"
 )
 
-// freezeWarnings reports the schedules that could not freeze their last snapshot, all in one warning.
+// freezeWarnings reports, in one warning, the schedules that took their last snapshot without freezing the file systems
+// on its images.
 func (row Row) freezeWarnings() []Warning {
 	var unfrozen []string
 	for _, s := range row.Schedules {

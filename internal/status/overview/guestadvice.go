@@ -21,9 +21,10 @@ func (g guestAt) run(program string, words ...string) hints.Step {
 // virsh returns a command for the guest's domain.
 func (g guestAt) virsh(command string) hints.Step { return g.run("virsh", command, g.domain) }
 
-// advice words a trouble that a hypervisor has reported. The message follows "its guest DOMAIN at host HOST", and the
-// trouble's detail follows the message. A hypervisor's key must not choose what an operator pastes, so all commands are
-// made here. The message is empty for any other condition.
+// advice returns the message and the remedies for a kind of trouble that a hypervisor has reported about its guest. The
+// caller puts the message between "its guest DOMAIN at host HOST" and the trouble's detail. The commands are built here
+// and never taken from the report, so that a holder of a hypervisor's key cannot choose what an operator pastes. The
+// message is empty for a condition that hypervisors do not report.
 func (g guestAt) advice(kind condition.Name) (message string, do hints.Advice) {
 	const leaveOff = "only if it is to stay off"
 	cancelStart := g.run("rm", "/run/libvirt/tidemark/"+path.Base(g.domain)+".start")
@@ -60,7 +61,8 @@ func (g guestAt) advice(kind condition.Name) (message string, do hints.Advice) {
 	}
 }
 
-// errorsAdvice is for a guest that I/O errors have reached.
+// errorsAdvice returns the remedies for a guest that has got I/O errors: start it again and check its file systems, or,
+// if they have been checked, delete the hypervisor's record of the errors.
 func (g guestAt) errorsAdvice() hints.Advice {
 	const ifChecked = "if you have checked them"
 	uuid := path.Base(g.uuid)

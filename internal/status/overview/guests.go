@@ -12,7 +12,8 @@ import (
 	"tidemark/internal/status/condition"
 )
 
-// RunsTwice words a guest that runs at several hosts, with a command for each choice. Otherwise it returns nothing.
+// RunsTwice returns the message for a guest that runs at several hosts. It also returns one remedy for each host, which
+// keeps the guest there and powers it off at the other hosts. Both results are empty if the guest does not run twice.
 func RunsTwice(g api.GuestStatus) (message string, do hints.Advice) {
 	if len(g.Twice) == 0 {
 		return "", nil
@@ -30,7 +31,8 @@ func RunsTwice(g api.GuestStatus) (message string, do hints.Advice) {
 	return fmt.Sprintf("its guest %s runs twice: at the hosts %s", g.Twice[0].Domain, strings.Join(hosts, " and ")), do
 }
 
-// LeftProtection words a guest whose domain no longer uses its directory. Otherwise it returns "".
+// LeftProtection returns the message for a guest whose libvirt domain no longer uses the guest's directory. For any
+// other guest it returns "".
 func LeftProtection(g api.GuestHolder) string {
 	if g.Left == "" {
 		return ""
@@ -41,7 +43,8 @@ func LeftProtection(g api.GuestHolder) string {
 // HasGuest reports whether a hypervisor is known to have the directory's guest.
 func (row Row) HasGuest() bool { return row.guest.Domain != "" }
 
-// hypervisorWarnings reports what hypervisors have found. That holds at a site in any role.
+// hypervisorWarnings reports a guest that runs twice, and the troubles that hypervisors have reported about the
+// directory's guest. These warnings apply whether this site is the primary or a replica.
 func (row Row) hypervisorWarnings() (found []Warning) {
 	if message, do := RunsTwice(row.guest); message != "" {
 		found = append(found, row.warning(condition.GuestRunsTwice, do, "%s", message))
@@ -60,11 +63,12 @@ func (row Row) hypervisorWarnings() (found []Warning) {
 	return found
 }
 
-// guestWarnings reports a guest that is not protected, or not known to be.
+// guestWarnings reports a guest that a fail-over would not fully restore: its libvirt domain no longer uses the
+// directory, or it has disks outside the directory. It also reports a guest whose hypervisor has stopped reporting.
 func (row Row) guestWarnings() (found []Warning) {
 	g := row.guest
 	start := hints.Here("guest", "start", row.Directory)
-	if row.Role != events.Master { // it needs that host's own site
+	if row.Role != events.Master { // the start needs the site that the guest's host uses, so it must run at that host
 		start.Host = g.Host
 	}
 	if g.Left != "" {

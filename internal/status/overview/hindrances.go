@@ -25,12 +25,15 @@ type hindranceRow struct {
 	message string
 }
 
-// hindranceRowOf returns the row of a kind, and false if there is none.
+// hindranceRowOf returns how a primary reports a kind of hindrance: the condition, the replica states that the
+// hindrance can explain, a short remark, and the format of the warning's message. It returns false for an unknown kind,
+// and for a disconnection.
 func hindranceRowOf(kind api.HindranceKind) (hindranceRow, bool) {
 	var (
 		lagging = []api.ReplicaState{api.ReplicaLagging}
 		silent  = []api.ReplicaState{api.ReplicaSilent}
-		// A primary that has just opened has caused most errors itself, and a disconnected replica needs a resync anyway.
+		// An error explains neither an awaited nor a disconnected replica. A replica is awaited when its primary has just
+		// opened, and the primary's absence has then caused most errors. A disconnected replica needs a resync anyway.
 		failing  = []api.ReplicaState{api.ReplicaLagging, api.ReplicaSyncing, api.ReplicaSilent, missing}
 		anyState = append(slices.Clip(failing), api.ReplicaAwaited, api.ReplicaDisconnected)
 	)
@@ -95,18 +98,20 @@ func hindranceRowOf(kind api.HindranceKind) (hindranceRow, bool) {
 	return hindranceRow{}, false
 }
 
-// hindrance returns the row of a cause that is a hindrance.
+// hindrance returns the condition and texts for a cause that is a hindrance. It returns false for any other cause.
 func (c sharedCause) hindrance() (hindranceRow, bool) {
 	return hindranceRowOf(api.HindranceKind(c.state))
 }
 
-// hindranceAt returns what a primary knows of a site's replica, or zero.
+// hindranceAt returns the hindrance that a site's replica has reported to this primary, or zero if there is none.
 func (m Mirror) hindranceAt(site string) api.KnownHindrance {
 	h, _ := lists.Find(m.Hindrances, func(h api.KnownHindrance) bool { return h.Site == site })
 	return h
 }
 
-// causeAt returns why a site's replica is in a state: its hindrance, or else just that state.
+// causeAt returns the cause to report for a site's replica that is in the given state. If the replica has reported a
+// hindrance that can explain the state, the cause has the hindrance's kind in place of the state. Otherwise the cause
+// is the state itself.
 func (m Mirror) causeAt(site string, state api.ReplicaState) sharedCause {
 	kind := m.hindranceAt(site).Kind
 	if kind == "" {
@@ -132,7 +137,9 @@ func (m Mirror) HindranceRemark(r api.Replica) string {
 	return row.remark
 }
 
-// missingCauses returns why a primary has no replica: the hindrances of those that could not register yet, if it knows any.
+// missingCauses returns why a primary has no replica. Sites whose replicas could not register yet may have reported
+// hindrances, and each of these is a cause, unless that site has a namesake. Without such a hindrance, the only cause
+// is that the pool lacks a replica.
 func (m Mirror) missingCauses() (all []sharedCause) {
 	for _, h := range m.Hindrances {
 		c := m.causeAt(h.Site, missing)
@@ -146,7 +153,8 @@ func (m Mirror) missingCauses() (all []sharedCause) {
 	return all
 }
 
-// hindranceWarning reports, at their primary, the directories whose replicas at a site have one kind of hindrance.
+// hindranceWarning returns the one warning that a primary's site shows for all directories whose replicas at another
+// site have the same kind of hindrance. c names that site and the kind, and rows are the directories.
 func (m Map) hindranceWarning(c sharedCause, rows []Row) Warning {
 	shown, _ := c.hindrance()
 	h := api.Hindrance{Kind: api.HindranceKind(c.state), Source: m.Site.Name}
@@ -178,14 +186,15 @@ func (m Map) hindranceWarning(c sharedCause, rows []Row) Warning {
 	return w
 }
 
-// hindranceAdvice returns the remedies for a hindrance of some directories' replicas at a site. An empty site is this one.
+// hindranceAdvice returns the remedies for the hindrance h, which the replicas of the directories in rows have at a
+// site. The commands address that site. An empty site means this site.
 func (m Map) hindranceAdvice(h api.Hindrance, site string, rows []Row) hints.Advice {
 	at := m.placeOf(site, rows[0].Pool())
 	pool := rows[0].Pool()
 	each := func(purpose string, spares func(api.Directory) bool, words ...string) hints.Advice {
 		return hints.Advice{inTurn(purpose, m.commandsSparing(site, rows, spares, words...))}
 	}
-	// A cap has its reason, so the first command does not remove it.
+	// A bandwidth cap or limit was set for a reason, so the advice doubles it and does not remove it.
 	doubled := quantity.Size(2 * h.Bandwidth)
 	switch h.Kind {
 	case api.HindrancePaused:
@@ -215,7 +224,9 @@ func (m Map) hindranceAdvice(h api.Hindrance, site string, rows []Row) hints.Adv
 	}
 }
 
-// lagWarnings reports a replica here that lags by more than is allowed, unless another warning has the cause.
+// lagWarnings reports a replica at this site that lags by more than is allowed, and names its hindrance if that is a
+// pause or a bandwidth limit. It returns nil if another warning already explains the lag: there is no contact with the
+// primary, the replica is queued for a sync, or its disk is full.
 func (row Row) lagWarnings() []Warning {
 	noContact := row.Lag.SilentFor > 0 || row.Outage != nil
 	queued := row.Place > 0

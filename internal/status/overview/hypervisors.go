@@ -27,7 +27,9 @@ func HypervisorsOf(directories []api.ReportedStatus) []api.Hypervisor {
 	return mergeHypervisors(all)
 }
 
-// mergeHypervisors returns one element for each host, in the order of their names.
+// mergeHypervisors merges the entries that describe the same host, and returns them sorted by host. A merged entry has
+// the first known place of the host's gateway, and each of its exposed guests once. A guest is exposed if a restart of
+// the gateway would give it I/O errors.
 func mergeHypervisors(all []api.Hypervisor) (merged []api.Hypervisor) {
 	byHost := map[string]api.Hypervisor{}
 	for _, h := range all {
@@ -46,7 +48,9 @@ func mergeHypervisors(all []api.Hypervisor) (merged []api.Hypervisor) {
 	return merged
 }
 
-// ExposureNotes names the exposed guests of each hypervisor, in the form of causes.
+// ExposureNotes returns a note for each hypervisor that has exposed guests, which would get I/O errors if their gateway
+// restarted. The notes have the type [Cause], so that they can be shown among the problems, but they have the lowest
+// rank.
 func ExposureNotes(all []api.Hypervisor) (notes []Cause) {
 	for _, h := range all {
 		if len(h.Exposed) == 0 {
@@ -68,7 +72,8 @@ func ExposureNotes(all []api.Hypervisor) (notes []Cause) {
 	return notes
 }
 
-// GatewayPlaces says where the hypervisors' gateways run and why, once for all hosts of which the same is true.
+// GatewayPlaces returns lines that say whether each hypervisor's gateway runs in the site's process or in its own
+// process, and why. Hypervisors with the same answer share a line.
 func GatewayPlaces(all []api.Hypervisor) []string {
 	var places []api.GatewayPlace
 	hosts := map[api.GatewayPlace][]string{}

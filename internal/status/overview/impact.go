@@ -51,7 +51,9 @@ type Impact struct {
 	Replicas   api.Coverage
 }
 
-// Impact describes the guests of some directories, or without any, all of the site.
+// Impact describes how the guests of the directories are doing, and how well replicas protect them. If directories is
+// empty, it describes the whole site. A brief survey has no rows for healthy directories, so these get an assumed
+// state, and their protection counts as unknown.
 func (s Survey) Impact(directories []string) Impact {
 	if len(directories) == 0 {
 		return s.siteImpact()
@@ -78,6 +80,8 @@ func (s Survey) Impact(directories []string) Impact {
 	return out
 }
 
+// siteImpact describes how all guests of the site are doing, except those of ended replicas. If the survey omits the
+// healthy directories, one group without names stands for them and for all guests in the same state.
 func (s Survey) siteImpact() Impact {
 	rows := slices.DeleteFunc(slices.Clone(s.Rows), Row.hasEnded)
 	out := Impact{Groups: s.guestGroups(rows), Replicas: TotalProtection(s.Protection()).Replica}
@@ -89,7 +93,8 @@ func (s Survey) siteImpact() Impact {
 	return out
 }
 
-// omittedState is the state of the directories that a brief survey has no row for.
+// omittedState returns the state that is assumed for the guests of the directories that a brief survey omits. Such a
+// directory is healthy, unless the site has no quorum or the directory's host gave no report.
 func (s Survey) omittedState() GuestState {
 	switch {
 	case s.Map.Site.NoQuorum:
@@ -100,7 +105,8 @@ func (s Survey) omittedState() GuestState {
 	return GuestState{Activity: Uninterrupted}
 }
 
-// guestGroups groups the guests of some rows by their state, the worst first.
+// guestGroups groups the guests of the directories in rows by their state, the worst state first. Guests that another
+// site serves count as unreachable while that site is not heard.
 func (s Survey) guestGroups(rows []Row) (groups []GuestGroup) {
 	outages := s.outages()
 	for _, row := range rows {
@@ -121,8 +127,9 @@ func (s Survey) guestGroups(rows []Row) (groups []GuestGroup) {
 
 func (row Row) guestName() string { return cmp.Or(row.guest.Domain, row.Directory) }
 
-// guestState returns how a directory's guests are doing. It believes the hypervisors, and goes by the state of the disks if
-// those tell nothing.
+// guestState returns how a directory's guests are doing. It prefers the hypervisors' reports, and otherwise infers the
+// state from whether the directory serves its disks. noQuorum says that this site has no quorum. Activities are
+// ordered, and a lower value is worse.
 func (row Row) guestState(noQuorum bool) GuestState {
 	if len(row.guest.Twice) > 0 {
 		return GuestState{Activity: RunningTwice}
@@ -147,7 +154,8 @@ func (row Row) guestState(noQuorum bool) GuestState {
 	return byDisks
 }
 
-// reportedState returns the state of a guest according to one hypervisor's report.
+// reportedState returns the state of a guest according to one hypervisor's report. It returns Unreachable if the report
+// does not show the state.
 func reportedState(r api.GuestReport) GuestState {
 	has := func(names ...condition.Name) bool {
 		return slices.ContainsFunc(r.Troubles, func(t api.GuestTrouble) bool { return slices.Contains(names, condition.Name(t.Condition)) })
@@ -165,7 +173,8 @@ func reportedState(r api.GuestReport) GuestState {
 	return GuestState{Activity: Unreachable}
 }
 
-// diskState returns what the state of a directory means for its guests.
+// diskState infers how a directory's guests are doing from the state of the directory alone, without the reports of
+// hypervisors. noQuorum says that this site has no quorum.
 func (row Row) diskState(noQuorum bool) GuestState {
 	awayWithImages := func(c api.KnownClient) bool { return c.State != api.ClientEvicted && len(c.Open) > 0 }
 	switch {
@@ -187,11 +196,13 @@ func (row Row) diskState(noQuorum bool) GuestState {
 	return GuestState{Activity: Uninterrupted}
 }
 
-// hasUnreadableImage ignores the ranges that only a snapshot, the history or the trash shows.
+// hasUnreadableImage reports whether an image or a clone has an unreadable range. It ignores damage that is only in a
+// snapshot, the history or the trash.
 func (row Row) hasUnreadableImage() bool {
 	return slices.ContainsFunc(row.Unreadable, func(u api.Unreadable) bool { return !u.NotInImage || len(u.Clones) > 0 })
 }
 
+// takesWrites reports whether the directory is a ready primary, and nothing makes its writes or flushes wait.
 func (row Row) takesWrites() bool {
 	restoring := slices.ContainsFunc(row.Jobs, func(j api.Job) bool { return j.Type == events.JobRestore })
 	flushesWait := row.Synchronous != nil && row.Synchronous.State == api.Waiting
@@ -199,11 +210,12 @@ func (row Row) takesWrites() bool {
 	return row.primaryState == primaryReady && !held
 }
 
-// guestCoverage is the coverage by replicas, unless a fail-over would get disks that are damaged, or not the guest's.
+// guestCoverage returns whether a replica protects the directory's guest, and how old the replica's data is. The guest
+// counts as unprotected if a fail-over would get damaged disks, or would not get all the disks that the guest now uses.
 func (s Survey) guestCoverage(row Row) api.Coverage {
 	damaged := row.Role != events.Master && (row.Mismatches > 0 || row.hasUnreadableImage())
 	if damaged || row.guest.Left != "" || row.guest.Unprotected != "" {
-		return row.coverage()
+		return row.coverage() // without ages, this counts as unprotected
 	}
 	return row.Protection(s.At).Replica
 }
@@ -214,7 +226,8 @@ type PoolSide struct {
 	Primary bool
 }
 
-// WholeSides returns the sides whose directories are all among the given ones. It ignores a side with only one directory.
+// WholeSides returns the sides whose directories are all in the given list. A side is either all the primaries or all
+// the replicas that this site has in one pool. Sides with only one directory are left out.
 func (s Survey) WholeSides(directories []string) (whole []PoolSide) {
 	concerned := setOf(directories)
 	counts := map[PoolSide]int{}

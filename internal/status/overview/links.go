@@ -15,8 +15,9 @@ import (
 	"tidemark/internal/status/condition"
 )
 
-// fetchServerReports returns the report of each embedded NATS server. It also asks through the other servers that the
-// connection knows, unless the reports show a whole cluster: a server that is cut off is heard only directly.
+// fetchServerReports returns the report of each embedded NATS server, which includes its links to the other servers. A
+// server that is cut off from the cluster answers only over a direct connection. So if the first reports do not show a
+// fully linked cluster, the function also asks through each other server whose address nc knows.
 func fetchServerReports(ctx context.Context, nc *nats.Conn) ([]api.DamagedBlocks, error) {
 	all, err := api.LogDamaged.Call(ctx, nc, api.Nothing{})
 	if err != nil {
@@ -44,7 +45,8 @@ func fetchServerReports(ctx context.Context, nc *nats.Conn) ([]api.DamagedBlocks
 	return all, nil
 }
 
-// linksOf returns the links of the nodes that report them, by node.
+// linksOf returns, by node, which other nodes of the cluster that node's NATS server reaches. It omits nodes whose
+// reports do not say.
 func linksOf(reports []api.DamagedBlocks) map[string]api.Links {
 	links := map[string]api.Links{}
 	for _, r := range reports {
@@ -55,7 +57,8 @@ func linksOf(reports []api.DamagedBlocks) map[string]api.Links {
 	return links
 }
 
-// isWhole reports whether the nodes are enough for a cluster, and none of them lacks a link.
+// isWhole reports whether the nodes' reports show a complete cluster: at least three nodes have reported, and each node
+// is linked to all the other nodes.
 func isWhole(links map[string]api.Links) bool {
 	const clusterMin = 3
 	for _, l := range links {
@@ -66,7 +69,9 @@ func isWhole(links map[string]api.Links) bool {
 	return len(links) >= clusterMin
 }
 
-// linkWarnings reports each pair of nodes without a link, unless one of the two is known to have stopped.
+// linkWarnings reports each pair of nodes whose NATS servers have no link, unless one of the two is known to have
+// stopped. links has the view of each node that reported. If no node hears one of the pair, the warning adds that this
+// node may be down.
 func linkWarnings(links map[string]api.Links) (found []Warning) {
 	runs := map[string]bool{} // by node; false if it is only silent
 	var stopped []string

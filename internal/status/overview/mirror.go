@@ -107,8 +107,8 @@ const (
 	syncing      = "syncing"
 )
 
-// Unreported returns the status of a directory whose host gave no report. noResponder is set if no service received the
-// request.
+// Unreported returns the status of a directory whose host gave no report. why is the error to show. noResponder says
+// that no service received the request, in which case a directory that has a node counts as stopped and not as failed.
 func Unreported(d api.Directory, why error, noResponder bool) Mirror {
 	state := Stopped
 	switch {
@@ -156,7 +156,8 @@ func (m Mirror) NeedsResync() bool {
 // primaryReady is the state of a primary that takes requests.
 const primaryReady = "ready"
 
-// ShownPrimary returns the primary's site as tables display it. A disconnected copy would not learn of a fail-over.
+// ShownPrimary returns the primary's site as tables display it. A disconnected copy would not learn of a fail-over, so
+// its primary gets a question mark.
 func (m Mirror) ShownPrimary() string {
 	if m.State == Disconnected && m.Primary != "" {
 		return m.Primary + "?"
@@ -164,8 +165,8 @@ func (m Mirror) ShownPrimary() string {
 	return m.Primary
 }
 
-// ShownState returns the state as tables display it. In JSON a primary, a paused replica and a replica that is queued
-// for a sync are all stopped.
+// ShownState returns the state as tables display it. It is more specific than m.State, the value in JSON, which is
+// "stopped" alike for a primary, a paused replica and a replica that is queued for a sync.
 func (m Mirror) ShownState() string {
 	state := m.primaryState
 	primary := m.primaryState != ""
@@ -184,7 +185,8 @@ func (m Mirror) ShownState() string {
 	return m.State
 }
 
-// MirrorOf combines a directory's entry in the map with its host's status.
+// MirrorOf returns a directory as `mirror status` shows it. It combines d, which is policy's record of the directory,
+// with the status s that the directory's host has reported.
 func MirrorOf(d api.Directory, s api.Status) Mirror {
 	m := Mirror{
 		Directory: d.Name, Role: s.Role, State: s.State, Error: s.Error, FullDisk: s.FullDisk,
@@ -196,7 +198,7 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 		Conflicts: s.Conflicts, Replaced: s.Replaced, Replaces: s.Replaces, Broken: s.Broken, Successor: s.Successor,
 		Hindrance: s.Hindrance, forcedOver: s.ForcedOver,
 	}
-	if s.Split != nil { // a host up to release 0.5.0 advises without knowing the users
+	if s.Split != nil { // a host up to release 0.5.0 may advise giving up a side that guests use, so correct that
 		m.Split = SparingUse(*s.Split)
 	}
 	if r := s.Replaces; r != nil && r.Sides == nil { // the replaced site is still away
@@ -231,7 +233,7 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 	} else if m.isPaused() {
 		m.Description = untilResumed(m.Directory)
 	}
-	if s.Role != events.Master { // the map may be older than a revival
+	if s.Role != events.Master { // a primary has not ended, even if d is from before its revival and says so
 		m.Ended = cmp.Or(s.Ended, d.Ended)
 		m.Ending = s.Ending
 		m.Absent = s.Absent

@@ -12,7 +12,9 @@ import (
 // listedMax bounds the directories that a move names after --only, so that the command fits into a message.
 const listedMax = 50
 
-// moveOf returns a fail-over or fail-back of a scope, for a site. An empty site is this one. only may be empty.
+// moveOf returns the command that makes a site the primary of scope, which is a directory or a tree. verb is "failover"
+// or "failback", and an empty site means this site. If the list only is not empty, the command is restricted to the
+// directories in it.
 func (m Map) moveOf(site, verb, scope string, only []string, flags ...string) hints.Step {
 	pool := ancestors(scope)[0]
 	at := m.placeOf(site, pool)
@@ -28,8 +30,9 @@ func (m Map) moveOf(site, verb, scope string, only []string, flags ...string) hi
 	return at.Step(words...)
 }
 
-// listedMoves returns a line that moves just some directories. It has one command for each pool, because a plan keeps
-// its guests' order only within a command.
+// listedMoves returns the commands that make a site the primary of exactly the given directories, by listing them after
+// --only. verb is "failover" or "failback". All directories of a pool share one command, because a recovery plan orders
+// its guests only within one command.
 func (m Map) listedMoves(site, verb string, directories []string, flags ...string) hints.Line {
 	return lists.Map(enclosing(directories), func(scope string) hints.Step {
 		pool := ancestors(scope)[0]

@@ -10,9 +10,10 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// NamesakeSplit presents two unrelated directories of one name as a split brain from their beginning. It prefers the newer,
-// or else the only primary, unless the other is in use. followsPrimary is set if the directory has a primary at a third
-// site, so that the copy here cannot be the one to keep.
+// NamesakeSplit describes a directory and its namesake n as a split brain without any common history, with the commands
+// that keep either directory. It advises keeping the newer directory, or else the only primary, unless that would give
+// up a directory that is in use. order says whether the namesake is older or newer. followsPrimary says that the
+// directory has its primary at a third site, so that keeping the copy here is not offered.
 func NamesakeSplit(name events.DirectoryName, n api.Namesake, order api.Order, followsPrimary bool) *api.Split {
 	s := api.Split{Peer: n.Site, Ours: n.Ours, Theirs: n.Theirs}
 	there := hints.Place{Site: n.Site, URL: n.URL, Pool: n.Pool}
@@ -24,7 +25,7 @@ func NamesakeSplit(name events.DirectoryName, n api.Namesake, order api.Order, f
 		}
 		choices = append(choices, api.SplitChoice{Keep: kept.Site, Remedy: hints.Remedy{Steps: steps, GivesUp: GivenUp(givenUp)}})
 	}
-	if s.Theirs.Primary { // a replica's own primary has that choice
+	if s.Theirs.Primary { // if the namesake is only a replica, keeping it is offered for the site of its primary
 		offer(s.Theirs, s.Ours, there, hints.FollowNamesake(name, n.Site))
 	}
 	if !followsPrimary {
@@ -55,7 +56,8 @@ func NamesakeSplit(name events.DirectoryName, n api.Namesake, order api.Order, f
 // TakesWrites reports whether a side is a primary that is not replaced.
 func TakesWrites(side api.SplitSide) bool { return side.Primary && !side.Replaced }
 
-// namesakeAt compares a primary with its namesake at another site. What its host has not reported is unknown.
+// namesakeAt returns the primary m with a Split that compares it with its namesake at the site there. self is the name
+// of this site. If the host has not compared the two directories, the size of both sides is marked as unknown.
 func (m Mirror) namesakeAt(self string, there hints.Place) Mirror {
 	n, compared := lists.Find(m.NamesakeSides, func(n api.Namesake) bool { return n.Site == there.Site })
 	if !compared {
@@ -69,7 +71,8 @@ func (m Mirror) namesakeAt(self string, there hints.Place) Mirror {
 	return m
 }
 
-// NamesakesOf groups the primaries that have a namesake, as [SplitsOf] does.
+// NamesakesOf presents each pair of a primary and its namesake as a split brain, and groups these by pool and by the
+// other site.
 func NamesakesOf(all []Mirror) []Splits {
 	var compared []Mirror
 	for _, m := range all {
@@ -84,8 +87,10 @@ func NamesakesOf(all []Mirror) []Splits {
 	return SplitsOf(compared)
 }
 
-// NamesakeChoices returns a remedy for each of the [Splits.Options] of some namesakes. scopes returns the fewest scopes
-// that have some of them, and no other namesake. If it is nil, the commands list their directories.
+// NamesakeChoices returns the remedies for g, a group of directories that have namesakes at one site. Each remedy keeps
+// one site's directories for some of the names, in the order of [Splits.Options]. The function scopes returns the
+// fewest trees that contain the given directories and no other directory with a namesake. If scopes is nil, the
+// commands list their directories one by one.
 func (g Splits) NamesakeChoices(scopes func(directories []string) []string) (all hints.Advice) {
 	for _, o := range g.Options() {
 		var steps hints.Line
@@ -113,7 +118,7 @@ func (g Splits) NamesakeChoices(scopes func(directories []string) []string) (all
 	return all
 }
 
-// keepsNewer reports whether a site's namesake is known to be the newer.
+// keepsNewer reports whether, of a directory and its namesake, the one at the given site is known to be the newer.
 func (m Mirror) keepsNewer(site string) bool {
 	if site == m.Split.Peer {
 		return m.NamesakeOrder[site] == api.Newer
@@ -121,8 +126,10 @@ func (m Mirror) keepsNewer(site string) bool {
 	return m.NamesakeOrder[m.Split.Peer] == api.Older
 }
 
-// widened turns the resync of one of the option's directories into one for them all. The resync of a tree gives up the newer
-// of two namesakes only if the command names that directory, so the command then lists the directories.
+// widened takes the resync command for one of the option's directories, and returns a command for all of them. The
+// command names a tree if the function scopes, which may be nil, finds one tree that fits. Otherwise it lists the
+// directories after --only. It also lists them if it gives up the newer of two namesakes, because a resync does that
+// only to a directory that is named.
 func (o Option) widened(resync hints.Step, scopes func([]string) []string) hints.Step {
 	last := len(resync.Words) - 1 // the index of the directory
 	names := o.Splits.Directories()
@@ -143,8 +150,9 @@ func (o Option) widened(resync hints.Step, scopes func([]string) []string) hints
 	return resync
 }
 
-// namesakeHint is the advice for primaries whose names unrelated directories have at a site. Either choice stops a
-// directory that may have guests, so the first command only shows them.
+// namesakeHint returns the advice for the primaries in rows, which have namesakes at a site. all has every known
+// directory of this site. Keeping either directory stops the other, which may have guests, so the first command only
+// shows both.
 func (m Map) namesakeHint(site string, rows, all []Row) hints.Advice {
 	pool := rows[0].Pool()
 	do := hints.Do("site "+site+" has an unrelated directory of that name, so choose one; the other's images become conflict images "+
@@ -157,8 +165,9 @@ func (m Map) namesakeHint(site string, rows, all []Row) hints.Advice {
 	return append(do, namesakes.NamesakeChoices(scopes)...)
 }
 
-// someNamesakes returns a remark that names those of some rows that have a namesake. It returns "" if none or all have one.
-// With a remark, the warning's advice is for the other rows.
+// someNamesakes returns a remark for the warning that the directories in rows have no replica. The remark names those
+// of them that have a namesake, because the warning's advice applies only to the rest. It returns "" if no directory or
+// every directory has a namesake.
 func someNamesakes(rows []Row) string {
 	taken := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return len(r.Namesakes) == 0 })
 	if len(taken) == 0 || len(taken) == len(rows) {

@@ -14,7 +14,8 @@ type NodeFault struct {
 	Node string
 }
 
-// addNATSFaults records the faults in a host's report. All hosts check the same servers, and one cause is one warning.
+// addNATSFaults records the NATS faults in a host's report. All hosts check the same servers, so it skips the faults
+// that another host has already reported.
 func (r *Reports) addNATSFaults(report api.Report) {
 	for _, f := range report.NATSFaults {
 		if !slices.ContainsFunc(r.NATSFaults, func(known NodeFault) bool { return known.Kind == f.Kind && known.Of == f.Of }) {
@@ -63,7 +64,8 @@ func (r Reports) natsWarnings() (found []Warning) {
 	return found
 }
 
-// hidesSettings reports whether a warning is about the settings of a server that does not answer now.
+// hidesSettings reports whether w warns that a NATS server does not sync, and that server is silent now, so that its
+// settings cannot be checked.
 func (r Reports) hidesSettings(w Warning) bool {
 	return w.Condition == condition.ServerNotSyncing &&
 		slices.ContainsFunc(r.NATSFaults, func(f NodeFault) bool { return f.Kind == api.ServerSilent && w.Subject == Named(f.subject()) })

@@ -20,7 +20,7 @@ func (m Map) peersAt(at hints.Place) (found []PoolPeer) {
 	return found
 }
 
-// PeerAt returns the other site that a command names. It fails if that could be either of two.
+// PeerAt returns the peer that has the name or the address of at. It returns false if no peer or several peers match.
 func (m Map) PeerAt(at hints.Place) (PoolPeer, bool) {
 	if found := m.peersAt(at); len(found) == 1 {
 		return found[0], true
@@ -28,7 +28,8 @@ func (m Map) PeerAt(at hints.Place) (PoolPeer, bool) {
 	return PoolPeer{}, false
 }
 
-// IsHere reports whether a command names this site, by the name or an address that the site gives itself.
+// IsHere reports whether at, the site that a command addresses, is this site. It compares the addresses if at has an
+// address, and else the names. It returns false if at also matches a peer, or if this site's identity is unknown.
 func (m Map) IsHere(at hints.Place) bool {
 	switch {
 	case m.Site.UUID == "", len(m.peersAt(at)) > 0:

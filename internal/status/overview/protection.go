@@ -18,7 +18,8 @@ type PoolProtection struct {
 	Copies api.CopyCount `json:"copies"`
 }
 
-// Protection sums up each pool, in the order of the map. A directory that no host accounts for counts as unknown.
+// Protection returns, for each pool, how many directories have a replica, a snapshot and a backup, and how old those
+// are. The pools are in the order of s.Map.Pools. A directory that no host has reported counts as unknown.
 func (s Survey) Protection() []PoolProtection {
 	// A brief survey has only the sums that the hosts and policy have reported. A full one adds up its own rows.
 	sums, copies := s.Reports.Protection, s.Copies
@@ -53,7 +54,8 @@ func TotalProtection(pools []PoolProtection) (total PoolProtection) {
 	return total
 }
 
-// ProtectionOf sums up the directories of a host, by pool.
+// ProtectionOf returns, by pool, how many of a host's directories have a replica, a snapshot and a backup, and how old
+// those are.
 func ProtectionOf(all []api.ReportedStatus, now time.Time) map[string]api.Protection {
 	sums := map[string]api.Protection{}
 	for _, s := range all {
@@ -78,7 +80,9 @@ func unknownProtection(directories int) api.Protection {
 	return api.Protection{Directories: directories, Replica: unknown, Snapshot: unknown, Backup: unknown}
 }
 
-// Protection describes one directory. It goes by what exists, and not by what is configured or due.
+// Protection returns whether one directory has a replica, a snapshot and a backup, and the age of the newest of each
+// kind. It counts only what exists, and not what is configured or due. A kind stays unknown if the host has not
+// reported enough to tell.
 func (row Row) Protection(now time.Time) api.Protection {
 	p := unknownProtection(1)
 	contents := row.contents
@@ -92,7 +96,7 @@ func (row Row) Protection(now time.Time) api.Protection {
 	}
 
 	switch {
-	case contents == nil:
+	case contents == nil: // the host has not reported the directory's images and snapshots
 		return p
 	case contents.Images == 0, row.hasEnded(): // nothing changes that could need a newer snapshot or backup
 		p.Snapshot = api.Coverage{}
@@ -108,7 +112,7 @@ func (row Row) Protection(now time.Time) api.Protection {
 	unknown := row.Replaced != nil // a replaced primary does not report its backups
 	for _, b := range row.Backups {
 		if c := b.Continuous; c != nil && c.ID != "" {
-			ages = append(ages, c.AgeSeconds+row.Lag.Seconds) // a replica ships only what it has
+			ages = append(ages, c.AgeSeconds+row.Lag.Seconds) // a backup made at a replica is older by the replica's lag
 		}
 		if b.AgeUnknown {
 			unknown = true
@@ -122,7 +126,8 @@ func (row Row) Protection(now time.Time) api.Protection {
 	return p
 }
 
-// replicaAges returns the lag in seconds of each replica that could take over. It grows while there is no contact.
+// replicaAges returns the lag in seconds of each replica that could take over the directory. At a replica, that is only
+// its own lag. A lag keeps growing while there is no contact. The result is empty if no replica could take over.
 func (row Row) replicaAges() (ages []float64) {
 	switch {
 	case row.State == SplitBrain || row.Unpromotable || row.Replaced != nil || row.hasEnded():
@@ -140,7 +145,8 @@ func (row Row) replicaAges() (ages []float64) {
 	return ages
 }
 
-// coverage returns the coverage of a directory that can be recovered from things of these ages.
+// coverage returns the directory's protection by one kind of copy, such as backups. ages has the age in seconds of each
+// such copy, and the youngest counts. Without ages, the directory counts as unprotected.
 func (row Row) coverage(ages ...float64) api.Coverage {
 	if len(ages) == 0 {
 		return api.Coverage{None: 1}
@@ -148,7 +154,9 @@ func (row Row) coverage(ages ...float64) api.Coverage {
 	return api.Coverage{Have: 1, Oldest: row.Directory, OldestSeconds: max(0, slices.Min(ages))}
 }
 
-// CoverageText formats a coverage, as "3m", "3m, 2 without", "none" or "unknown". It is empty if nothing needs any.
+// CoverageText formats how well directories are protected by replicas, by snapshots or by backups. For example, "3m, 2
+// without" means that the worst protected directory would lose three minutes of writes, and that two more have no
+// protection. Other results are "3m", "none" and "unknown". The result is empty if no directory needs that protection.
 func CoverageText(c api.Coverage) string {
 	var parts []string
 	switch {

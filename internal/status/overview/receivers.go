@@ -11,7 +11,8 @@ import (
 	"tidemark/internal/status/condition"
 )
 
-// FetchReceivers asks all notifiers for their receivers, unless the server would refuse that.
+// FetchReceivers asks all notifiers for the receivers of their notifications. It returns nil without asking if the NATS
+// server is known to refuse the request.
 func FetchReceivers(ctx context.Context, nc *nats.Conn, request api.NotifyListRequest) ([]api.NodeReceivers, error) {
 	if hasEarlierUsers(nc.LastError()) {
 		return nil, nil
@@ -19,7 +20,8 @@ func FetchReceivers(ctx context.Context, nc *nats.Conn, request api.NotifyListRe
 	return api.NotifyList.Call(ctx, nc, request)
 }
 
-// ReceiverWarnings reports each receiver whose last attempt has failed, and each file of receivers that is wrong.
+// ReceiverWarnings reports each receiver of notifications or heartbeats whose last delivery has failed, and each file
+// of receivers that a node cannot use. A receiver that fails at several nodes is reported once.
 func ReceiverWarnings(nodes ...api.NodeReceivers) (found []Warning) {
 	do := hints.Do("repair it, the network to it, or its URL; then try it", hints.Here("notify", "test"))
 	for _, n := range nodes {

@@ -12,8 +12,10 @@ import (
 	"tidemark/internal/status/condition"
 )
 
-// refusalWarnings reports each image whose guest gets errors, and each conflict image. The image is the subject, so that
-// one that an operator has left alone does not hide the next.
+// refusalWarnings reports each image from which a client was evicted or that lacks writes that a client has answered.
+// It also reports each conflict image, which preserves refused writes. The subject of each warning is the image and not
+// the directory, so that a warning that an operator has left unresolved does not hide a new warning about another
+// image.
 func (row Row) refusalWarnings() (found []Warning) {
 	warn := func(c condition.Name, image string, superseded bool, what, why string) {
 		image = imagePath(row.Directory, image)
@@ -40,6 +42,8 @@ func (row Row) refusalWarnings() (found []Warning) {
 	return found
 }
 
+// conflictWarning returns the warning for a conflict image, which preserves writes that were refused, or that a resync
+// gave up.
 func (row Row) conflictWarning(c api.ConflictImage) Warning {
 	image := imagePath(row.Directory, c.Image)
 	if c.Resync {
@@ -71,7 +75,8 @@ func resyncWarning(image, node string) Warning {
 		append(listHint(path.Dir(image)), removeHint(image)...))
 }
 
-// listHint comes before [removeHint], because a conflict image has the only copy of its writes.
+// listHint returns the advice to list a directory's conflict images. Callers put it before the advice to remove such an
+// image, because a conflict image has the only copy of its writes.
 func listHint(directory string) hints.Advice {
 	return hints.Do("see what was kept", hints.Here("image", "list", "--conflicts", hints.Directory(directory)))
 }
@@ -89,7 +94,8 @@ func imagePath(directory, image string) string {
 // that guest, or make it run twice.
 const supersededHint = "leave the guest that writes now alone; make sure that it no longer runs at this client, then accept the loss"
 
-// FailingClients returns the clients whose guests get errors, and have not been started elsewhere.
+// FailingClients returns the clients whose guests get errors, because the client was evicted or its writes were lost.
+// It omits a client that is superseded: another writer has taken over its images, so the guest runs elsewhere.
 func FailingClients(s api.ClientsStatus) map[events.ClientID]bool {
 	failing := map[events.ClientID]bool{}
 	add := func(id events.ClientID, superseded bool) {

@@ -11,9 +11,10 @@ import (
 	"tidemark/internal/status/condition"
 )
 
-// refusedSiteWarnings reports the connected clients that could not follow a fail-over, with one warning for each site
-// and cause. A site that they cannot reach is left out while a replica is silent or missing: that is most likely the
-// same cause, and is reported once for all directories.
+// refusedSiteWarnings reports the connected clients that cannot use another site, and so could not follow a fail-over
+// to it. There is one warning for each site and cause. While a replica is silent or missing, a site that the clients
+// cannot reach is not reported here. The same outage most likely causes both problems, and the replica's warning
+// reports it once for all directories.
 func (row Row) refusedSiteWarnings() (found []Warning) {
 	hasSilentReplica := slices.ContainsFunc(row.Replicas, func(r api.Replica) bool { return r.State == api.ReplicaSilent })
 	unfollowed := row.Missing() || row.lostSite != "" || hasSilentReplica

@@ -15,7 +15,8 @@ import (
 // Replaced is the state of a primary that a forced fail-over has replaced.
 const Replaced = api.StateReplaced
 
-// replacementWarnings reports a replaced primary, in the same words at its own site and at the one that replaced it.
+// replacementWarnings reports a primary that a forced fail-over has replaced. The warning has the same words at the
+// replaced site, where row.Replaced is set, and at its successor, where row.Replaces is set.
 func (row Row) replacementWarnings() []Warning {
 	r := cmp.Or(row.Replaced, row.Replaces)
 	if r == nil {
@@ -36,7 +37,7 @@ func (row Row) replacementWarnings() []Warning {
 		more = "; site " + r.MoreAt.Site + " has changes that it lacks"
 		elsewhere := hints.Place{Site: r.MoreAt.Site, URL: r.MoreAt.URL, Pool: r.MoreAt.Pool}
 		do = hints.Do(failOverElsewhere(r), previewAt(elsewhere, scope))
-	case r.Silent:
+	case r.Silent: // the successor does not answer
 		do = hints.Do(awaitSuccessor(r), hints.Here("mirror", "peer", "list", pool)).Or(ifSuccessorLost(r), overrule(scope))
 	case r.Removed != nil:
 		more = "; site " + r.Removed.Site + " has since removed the directory"
@@ -62,7 +63,9 @@ const (
 
 func demote(scope string) hints.Step { return hints.Here("mirror", "demote", scope) }
 
-// removedRemedy is the first remedy of [Row.replacementWarnings] for several removed directories.
+// removedRemedy returns one remedy for several replaced primaries whose directories another site has since removed. The
+// remedy demotes them, which makes them ended replicas. followed says that the other site mirrors them again. A
+// demotion would then not end them, so the remedy revives them by a forced promotion.
 func (g *grouping) removedRemedy(followed bool, removed []string) hints.Remedy {
 	scopes := g.Map.exactly(removed, sparesNone)
 	if followed {
@@ -94,10 +97,13 @@ func previewAt(at hints.Place, scope string) hints.Step {
 	return at.Step("failover", cmp.Or(at.Pool, pool)+"/"+path, "--force", "--dry-run")
 }
 
+// overrule returns the forced promotion with which a replaced primary takes writes again.
 func overrule(scope string) hints.Step { return hints.Here("mirror", "promote", "--force", scope) }
 
-// silentSuccessorRemedy names both choices for replaced primaries whose successor does not answer. Only a person knows
-// whether it will return, so the command to paste gives nothing up.
+// silentSuccessorRemedy returns the remedy for replaced primaries whose successor does not answer. Its text names both
+// choices: to wait for the successor, or to go on without it. Only a person knows whether the successor will return, so
+// the remedy's own command only shows something. If a third site has changes that this site lacks (r.MoreAt), that
+// command is the dry run of a fail-over to the third site.
 func (g *grouping) silentSuccessorRemedy(r *api.Replacement, replaced []string) hints.Remedy {
 	if r.MoreAt != nil { // what is primary here must stay out of a fail-over there
 		preview := func(scope string) hints.Step {
@@ -118,13 +124,15 @@ func (m Mirror) hasReplaced(site string) bool {
 	return (m.lostSite != "" && m.lostSite == site) || (m.Replaces != nil && m.Replaces.Site == site)
 }
 
-// wasTakenFrom reports whether this primary was promoted by force over a site that is away since.
+// wasTakenFrom reports whether this primary was promoted by force over the given site, which has been away ever since.
 func (m Mirror) wasTakenFrom(site string) bool { return m.lostSite == site || m.forcedOver == site }
 
 // whenBack leads up to the fail-back to a lost site.
 const whenBack = "if it never returns, pair a new site; when it is back, fail back"
 
-// lostSiteWarning reports a site that is away since a forced fail-over.
+// lostSiteWarning reports a site that has not been heard since a forced fail-over replaced it. rows are the directories
+// that lack their replica there. The remedy is to fail back, once the site returns, the directories that were taken
+// from it.
 func lostSiteWarning(site string, rows []Row, m Map) Warning {
 	lost := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return !r.wasTakenFrom(site) })
 	back := m.commandsAt(site, lost, "failback")

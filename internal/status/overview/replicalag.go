@@ -9,8 +9,9 @@ import (
 	"tidemark/internal/status/condition"
 )
 
-// ShownLag returns a replica's own lag, or at a primary that of its worst replica. A primary sees only checkpoints, so
-// a replica that follows counts only beyond [DefaultRPO]. As at a replica, the seconds grow while there is no contact.
+// ShownLag returns the lag to display: at a replica its own lag, and at a primary the lag of its worst replica. A
+// primary learns of a replica's progress only at checkpoints, and so overestimates the lag. It therefore ignores a
+// following replica unless the lag exceeds [DefaultRPO]. The seconds keep growing while there is no contact.
 func (m Mirror) ShownLag() api.Lag {
 	worst := m.Lag
 	for _, r := range m.Replicas {
@@ -40,7 +41,8 @@ func silenceSuffix(seconds float64) string {
 	return " for " + wholeSeconds(seconds)
 }
 
-// silenceOf is [silenceSuffix] for a cause that is a silent replica, and "" for any other.
+// silenceOf returns for how long the replica at the site of cause c has been silent, as in " for 2m0s". It returns ""
+// if that replica is not silent.
 func (m Mirror) silenceOf(c sharedCause) string {
 	for _, r := range m.Replicas {
 		if r.Site == c.of && r.State == api.ReplicaSilent {
@@ -50,7 +52,9 @@ func (m Mirror) silenceOf(c sharedCause) string {
 	return ""
 }
 
-// successorWarning reports a replica that follows a former primary. Only that site can end this without a loss.
+// successorWarning reports a replica that still follows a former primary, although another site has been promoted over
+// that primary. Only the former primary's site can resolve this without a loss, so the remedies point to the status
+// there.
 func (row Row) successorWarning() Warning {
 	successor := row.Successor.Site
 	former := cmp.Or(row.Primary, "its former primary")

@@ -46,8 +46,8 @@ type Row struct {
 	guest           api.GuestStatus
 	mappedTo        string     // the node that should host it, if none has reported it
 	siteLacksQuorum bool       // set by [Survey.Warnings]
-	site            string     // likewise
-	peers           []PoolPeer // likewise
+	site            string     // the name of this site; set by [Survey.Warnings]
+	peers           []PoolPeer // set by [Survey.Warnings]
 	expectsReplica  bool       // a peer could follow it; set with Transition
 }
 
@@ -108,7 +108,8 @@ func (row Row) Healthy() bool {
 // Warnings returns the warnings specific to this directory. [SharedWarnings] has the rest.
 func (row Row) Warnings() []Warning { return slices.DeleteFunc(row.allWarnings(), row.expects) }
 
-// allWarnings is [Row.Warnings] including those that a transition expects.
+// allWarnings returns the warnings that are specific to this directory. Unlike [Row.Warnings], it includes those that
+// are normal while a directory is being added or removed.
 func (row Row) allWarnings() []Warning {
 	if row.hasEnded() {
 		return row.endWarnings()
@@ -151,7 +152,8 @@ func (row Row) allWarnings() []Warning {
 	return found
 }
 
-// retentionWarnings reports a replica that is to keep its own past, and gets no new points.
+// retentionWarnings reports a replica that is set to retain restore points of its own past, if that has run out of
+// space or has an error.
 func (row Row) retentionWarnings() []Warning {
 	r := row.Retention
 	if r == nil {
@@ -198,7 +200,8 @@ const (
 	freeSpaceReplicaHint = "make room on that disk, or enlarge it"
 )
 
-// spaceHintFor returns the remedy for the full disk of a follower, whose site alone knows what takes the space.
+// spaceHintFor returns the remedy for the full disk of the follower c. If the follower is at another site, the remedy
+// includes `df` at that site, because only that site knows what takes the space.
 func (row Row) spaceHintFor(c Copy) hints.Advice {
 	for _, r := range row.Replicas {
 		if !r.SameSite && strings.HasPrefix(c.Node, r.Site+".") {
@@ -209,7 +212,9 @@ func (row Row) spaceHintFor(c Copy) hints.Advice {
 	return hints.Do(freeSpaceReplicaHint)
 }
 
-// stateWarning returns the warning for a directory's state, if there is one.
+// stateWarning returns the one warning that best describes an unhealthy state of the directory, such as a split brain,
+// an error or an unfinished sync. It returns false if the state is healthy, or if another function reports the problem.
+// row.Place is the copy's place in the queue for syncs, and is zero if the copy is not queued.
 func (row Row) stateWarning() (Warning, bool) {
 	const goesOn = "nothing: it goes on by itself"
 	switch {
@@ -280,9 +285,9 @@ func (row Row) movingHint() hints.Advice {
 	return hints.Do("wait; if it lasts, see what it waits for", hints.Here("mirror", "dirmap", row.Directory))
 }
 
-// errorHintOr returns the remedies of the directory's error, or otherwise if it has none. Remedies that reset or replace a
-// primary give up writes that no other copy may have. Only the error says when that is right, so a command that shows the
-// error then comes first.
+// errorHintOr returns the remedies that come with the directory's error. If the error has no remedies, it returns the
+// argument. A remedy that resets or resyncs a primary gives up writes that may exist in no other copy, and only the
+// error's text says when that is right. In that case, a command that shows the error is put first.
 func (row Row) errorHintOr(otherwise hints.Advice) hints.Advice {
 	do := row.diagnosis.OrRead(row.Error).Remedies
 	switch {
@@ -294,12 +299,13 @@ func (row Row) errorHintOr(otherwise hints.Advice) hints.Advice {
 	return do
 }
 
-// show returns the remedy that shows the directory.
+// show returns a remedy that runs `mirror status` for the directory. effect becomes the comment after the command.
 func (row Row) show(effect string) hints.Remedy {
 	return hints.Remedy{Steps: hints.Line{hints.Here("mirror", "status", row.Directory)}, Effect: effect}
 }
 
-// stateReason returns what the warnings of [Row.stateWarning] have in common if they have one cause.
+// stateReason returns a key for the cause of the directory's unhealthy state. The key is never shown. Directories with
+// equal keys have the same cause, so their warnings can be grouped.
 func (row Row) stateReason() string {
 	switch s := row.Split; {
 	case s != nil:
@@ -360,7 +366,8 @@ func (row Row) damageWarnings() []Warning {
 	return found
 }
 
-// verifyHint returns the repair of a replica from its source, or what must come before that.
+// verifyHint returns the advice to repair a replica from its source, introduced by purpose. An ended or paused replica
+// cannot be repaired, so for such a replica it returns what to do instead.
 func (row Row) verifyHint(purpose string) hints.Advice {
 	switch {
 	case row.hasEnded():
@@ -372,7 +379,9 @@ func (row Row) verifyHint(purpose string) hints.Advice {
 	return hints.Do(purpose, hints.Here("mirror", "verify", "--repair", row.Directory))
 }
 
-// quarantineHint returns the steps that restore a quarantined image.
+// quarantineHint returns the advice for a quarantined image, to which this copy can apply no more entries. A replica is
+// resynced. A primary must first fail over to a replica that has the image intact. Without such a replica, the image
+// must be exported and imported, or restored from a backup.
 func (row Row) quarantineHint() hints.Advice {
 	if row.Role == events.Slave {
 		return hints.Do("fix the cause, then", hints.Here("mirror", "resync", row.Directory))

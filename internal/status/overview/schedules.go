@@ -70,7 +70,8 @@ func (row Row) backupWarnings() []Warning {
 	return slices.Concat(row.warnOfSchedules(condition.BackupOverdue, failing, first), row.continuousWarnings(), row.omissionWarnings())
 }
 
-// MomentAgeText formats the age of the newest moment of a continuous backup.
+// MomentAgeText formats the age of a continuous backup's newest moment, which is the latest point in time that it can
+// restore.
 func MomentAgeText(c api.ContinuousBackup) string {
 	if c.ID != "" && c.AgeSeconds == 0 {
 		return "up to date"
@@ -123,8 +124,9 @@ func (row Row) omissionWarnings() (found []Warning) {
 	return found
 }
 
-// warnOfSchedules joins the messages about some schedules into one warning, if there are any. Its remedies are those of
-// first, which is the first diagnosis among them, or nil.
+// warnOfSchedules joins messages about a directory's failing schedules into one warning of condition c. It returns nil
+// if there are no messages. The remedies come from the parameter first, which is the first diagnosis that any of the
+// schedules has. If first is nil, they are read from the text of the first message.
 func (row Row) warnOfSchedules(c condition.Name, messages []string, first *hints.Diagnosis) []Warning {
 	if len(messages) == 0 {
 		return nil

@@ -27,7 +27,8 @@ func ScrubText(r *api.ScrubResult) string {
 	return text
 }
 
-// ProvenText formats the share of the stored bytes that are proven.
+// ProvenText formats the percentage of the stored bytes that are proven: they have a checksum that needs no further
+// confirmation by the other copies.
 func ProvenText(s *api.ScrubStatus) string { return shareText(s, s.UnprovenBytes) }
 
 // ChecksumsText formats the share of the stored bytes that have a checksum, which may be provisional.
@@ -35,7 +36,8 @@ func ChecksumsText(s *api.ScrubStatus) string {
 	return shareText(s, s.UnprovenBytes-s.ProvisionalBytes)
 }
 
-// shareText formats the share of all stored bytes but some. Only all of them are 100%.
+// shareText formats the percentage of the stored bytes that remains when except bytes are subtracted. It rounds down,
+// and returns "100%" only if except is zero.
 func shareText(s *api.ScrubStatus, except uint64) string {
 	if except == 0 {
 		return "100%"
@@ -45,7 +47,8 @@ func shareText(s *api.ScrubStatus, except uint64) string {
 	return strconv.Itoa(min(percent, 99)) + "%"
 }
 
-// scrubWarnings reports an overdue scrub, and copies that the last one has found to differ.
+// scrubWarnings reports an overdue scrub, and blocks in which the last scrub has found the directory's copies to
+// differ.
 func (row Row) scrubWarnings() (found []Warning) {
 	if row.Scrub == nil {
 		return nil

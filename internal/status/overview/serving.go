@@ -8,8 +8,8 @@ import (
 	"tidemark/internal/status/condition"
 )
 
-// ServesGuests reports whether a directory is the only primary, and no guest is known to wait or to get errors. It says
-// nothing about protection.
+// ServesGuests reports whether this site is the directory's only primary, and no guest is known to wait or to get
+// errors. It ignores problems that only weaken the protection of the data, such as a missing replica.
 func (row Row) ServesGuests() bool {
 	restoring := slices.ContainsFunc(row.Jobs, func(j api.Job) bool { return j.Type == events.JobRestore })
 	if row.primaryState != primaryReady || row.Replaced != nil || restoring {

@@ -32,6 +32,7 @@ type sharedCause struct {
 	of    string           // a site, or a pool
 }
 
+// condition returns the condition under which a problem with a site or a pool is reported.
 func (c sharedCause) condition() condition.Name {
 	if row, isHindrance := c.hindrance(); isHindrance {
 		return row.condition
@@ -52,7 +53,8 @@ func (c sharedCause) condition() condition.Name {
 	}
 }
 
-// sharedCauses returns the problems of a directory that lie with another site or with its pool.
+// sharedCauses returns the problems of a directory that other directories may have too, because the fault is at another
+// site or concerns the pool. Examples are a silent site, a lagging replica, and the lack of any replica or primary.
 func (m Mirror) sharedCauses() (all []sharedCause) {
 	if m.State == SplitBrain || m.Replaced != nil { // that explains why the other site does not follow
 		return nil
@@ -64,9 +66,9 @@ func (m Mirror) sharedCauses() (all []sharedCause) {
 		all = append(all, sharedCause{orphaned, m.Pool()})
 	}
 	switch {
-	case m.lostSite != "":
+	case m.lostSite != "": // a forced fail-over has replaced that site, and it is still away
 		all = append(all, sharedCause{api.ReplicaSilent, m.lostSite})
-	case m.RecreatedAt() != "": // a replica at a third site does not help
+	case m.RecreatedAt() != "": // another site has a newer namesake, which matters even if a third site has a replica
 		all = append(all, sharedCause{outdated, m.Pool()})
 	case m.Missing() && m.Replaces == nil:
 		all = append(all, m.missingCauses()...)
@@ -109,21 +111,23 @@ func SharedWarnings(rows []Row, m Map, contacts api.Contacts, now time.Time) []W
 	return append(found, PeerWarnings(contacts, now)...)
 }
 
-// needsItsPairingKey reports whether a site stays locked out after going back to a release without pairing keys. This
-// site asks any other peer for its version, but has no address of one that only receives.
+// needsItsPairingKey reports whether a peer would stay locked out of this site if it went back to a release without
+// pairing keys. That applies to a peer that only receives and whose site key is refused here. This site would notice
+// the downgrade of any other peer by asking for its version, but it has no address of a peer that only receives.
 func needsItsPairingKey(contacts api.Contacts, site string) bool {
 	return slices.ContainsFunc(contacts.Peers, func(p api.Contact) bool {
 		return p.Site == site && p.State == api.ReceivesOnly && p.SiteKeyRefused
 	})
 }
 
-// warning returns the warning for a cause that affects some rows. all also has the site's other rows, as far as they are known.
+// warning returns the one warning for a problem with a site or a pool. rows are the directories that have the problem.
+// all are the known directories of this site, which decide whether a command may name a whole tree.
 func (c sharedCause) warning(rows, all []Row, m Map, contacts api.Contacts, now time.Time) Warning {
 	if _, isHindrance := c.hindrance(); isHindrance {
 		return m.hindranceWarning(c, rows)
 	}
 
-	// Which of the two is the subject depends on the state.
+	// c.of names either a site or a pool, depending on c.state.
 	site := Subject{OfSite, c.of}
 	pool := Subject{OfPool, c.of}
 	first := rows[0]
@@ -216,8 +220,10 @@ const (
 	helloIntervalMax = 90 * time.Second
 )
 
-// hasAnswered reports whether a site has answered its last hello, and that hello was later than since. A site that only
-// receives gets none, so its own hellos count.
+// hasAnswered reports whether a site is known to run, although its replicas have been silent from the time since on.
+// The evidence is the hello, a request that sites send each other about once a minute. The site must have answered this
+// site's last hello, or have sent a hello recently. A site that only receives gets no hellos, so only its own can
+// count.
 func hasAnswered(contacts api.Contacts, site string, since events.Instant, now time.Time) bool {
 	if now.Sub(since.Time()) <= reachAgeMax { // the last hello may be from before the silence
 		return false
@@ -229,8 +235,9 @@ func hasAnswered(contacts api.Contacts, site string, since events.Instant, now t
 	})
 }
 
-// lastContact returns the time of the latest contact with a site. seen is one known contact, or zero. If there has been
-// no contact, it returns the time at which the wait for one began, and exact is false.
+// lastContact returns the time of the latest contact with a site, from the silence of its replicas and from seen, which
+// is another known contact or zero. If there has been no contact, it returns the time at which this site began to wait,
+// and exact is false.
 func lastContact(seen events.Instant, replicas []api.Replica, now time.Time) (_ events.Instant, exact bool) {
 	awaited := events.InstantOf(now)
 	for _, r := range replicas {
@@ -245,8 +252,9 @@ func lastContact(seen events.Instant, replicas []api.Replica, now time.Time) (_ 
 	return cmp.Or(seen, awaited), seen != 0
 }
 
-// takeOverCommands returns the commands that promote the replicas of a silent primary. It names a whole pool only if
-// all its directories depend on that site, because the command would also promote the replicas of a live site.
+// takeOverCommands returns the forced fail-overs that promote this site's replicas of a silent site. rows are the
+// directories that the silence affects. A command names a whole pool only if rows account for all directories of the
+// pool. Otherwise that command would also promote replicas whose primary is at a site that still runs.
 func takeOverCommands(site string, rows []Row, pools []api.Pool) (commands hints.Line) {
 	replicas := map[string][]string{} // by pool: the directories to promote
 	covered := map[string]int{}       // by pool: those, and the primaries here, which a fail-over leaves as they are
@@ -283,7 +291,8 @@ func takeOverCommands(site string, rows []Row, pools []api.Pool) (commands hints
 	return commands
 }
 
-// inTurn returns a remedy with the first few of some steps. Its effect says how many it has left out.
+// inTurn returns a remedy that runs the steps one after another. If the steps are too many for one line, it keeps the
+// first few, and the remedy's Effect says how many it has left out.
 func inTurn(purpose string, steps hints.Line) hints.Remedy {
 	if more := len(steps) - namesShown; more > 0 {
 		return hints.Remedy{Purpose: purpose, Steps: steps[:namesShown], Effect: fmt.Sprintf("and %d more", more)}
@@ -291,7 +300,8 @@ func inTurn(purpose string, steps hints.Line) hints.Remedy {
 	return hints.Remedy{Purpose: purpose, Steps: steps}
 }
 
-// placeOf returns where commands reach a peer of a pool. An empty site is this one.
+// placeOf returns how commands address a site that shares a pool: its name, its URL, and the pool's name there. An
+// empty site means this site. If the site is not a peer of the pool, the result has only the name.
 func (m Map) placeOf(site, pool string) hints.Place {
 	for _, p := range m.Peers {
 		if p.Site == site && p.Pool == pool {
@@ -301,13 +311,14 @@ func (m Map) placeOf(site, pool string) hints.Place {
 	return hints.Place{Site: site}
 }
 
-// commandsAt returns a line that runs a command at a site, for each directory. If they are too many for a line, and a
-// tree has exactly them, it names the tree.
+// commandsAt returns the commands that run words at a site for each directory in rows. If the directories are too many
+// for one line and one tree contains exactly these directories, it returns one command for that tree.
 func (m Map) commandsAt(site string, rows []Row, words ...string) hints.Line {
 	return m.commandsSparing(site, rows, sparesNone, words...)
 }
 
-// sharedWith returns a test for the directories of which a site has a copy, or can have none.
+// sharedWith returns a function that reports whether a directory needs no new copy at a site. That is so if the site
+// already has a copy, or if the directory has ended. A namesake is not a copy. all has this site's directories.
 func sharedWith(site string, all []Row) func(api.Directory) bool {
 	shared := map[string]bool{}
 	for _, row := range all {
@@ -318,7 +329,9 @@ func sharedWith(site string, all []Row) func(api.Directory) bool {
 	return func(d api.Directory) bool { return shared[d.Name] || d.Ended != nil }
 }
 
-// commandsSparing is [Map.commandsAt] for a command that leaves some directories of a tree alone.
+// commandsSparing returns the commands that run words at a site for each directory in rows. If the directories are too
+// many for one line, it returns a single command for a tree, provided that the command would change nothing else in the
+// tree. spares reports whether the command leaves a directory unchanged.
 func (m Map) commandsSparing(site string, rows []Row, spares func(api.Directory) bool, words ...string) hints.Line {
 	scopes := lists.Map(rows, func(row Row) string { return row.Directory })
 	if trees := m.exactly(scopes, spares); len(scopes) > namesShown && len(trees) == 1 {
@@ -334,7 +347,10 @@ func (m Map) commandsSparing(site string, rows []Row, spares func(api.Directory)
 	return commands
 }
 
-// replicaHint returns the commands that give a pool's directories a replica.
+// replicaHint returns the advice for the directories in rows, which are in one pool and have no replica. It adds
+// replicas at the first peer that can take any of them. If namesakes are in the way at every peer, it offers the choice
+// between the namesakes. If the pool has no peer to send to, it advises pairing. all has every known directory of this
+// site.
 func (m Map) replicaHint(pool string, rows, all []Row) hints.Advice {
 	namesakes := "" // a site at which all the directories have namesakes
 	for _, p := range m.Peers {
@@ -365,7 +381,7 @@ func replicasAt(site string, rows []Row) (all []api.Replica) {
 	return all
 }
 
-// WorstLag returns the largest, in seconds, of worst and the lags of the replicas.
+// WorstLag returns the lag with the most seconds among the argument worst and the lags of the replicas.
 func WorstLag(worst api.Lag, replicas []api.Replica) api.Lag {
 	for _, r := range replicas {
 		if r.Seconds > worst.Seconds {

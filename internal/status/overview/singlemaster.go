@@ -8,8 +8,9 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// SingleMasters returns the names of the directories that would not survive their node, although the site is a cluster.
-// That is a setting, which may be deliberate, and so no condition: it changes no check and raises no alert.
+// SingleMasters returns the names of the directories that have only one master although the site is a cluster, and so
+// would not survive the loss of their node. That setting may be deliberate, so it is not a warning: it changes no check
+// and raises no alert.
 func SingleMasters(directories []api.Directory) (names []string) {
 	for _, d := range directories {
 		if d.SingleMaster {
@@ -19,8 +20,8 @@ func SingleMasters(directories []api.Directory) (names []string) {
 	return names
 }
 
-// SingleMasterText explains the risk of one or more directories with a single master, and its remedy. most bounds how many
-// of them it names.
+// SingleMasterText explains the risk of having a single master for the named directories, and gives the remedy. The
+// parameter most is the maximum number of names in the text.
 func SingleMasterText(names []string, most int) string {
 	remedy := func(directory string) string {
 		return hints.Command("cluster", "set", directory, "--masters", strconv.Itoa(api.SafeMasters))

@@ -21,8 +21,9 @@ import (
 // SilenceRetention is how long a silent service is reported, so that one that is gone for good is not reported forever.
 const SilenceRetention = 7 * 24 * time.Hour
 
-// Warnings reports a NATS cluster without a quorum, silent services, full control streams, unequal failure timeouts,
-// drills, and dead letters.
+// Warnings reports the problems of the site as a whole: a NATS cluster without a quorum, silent services, full control
+// streams, unequal failure timeouts, failed or overdue drills of recovery plans, and events that webhooks did not
+// receive.
 func (m Map) Warnings(now time.Time) []Warning {
 	var found []Warning
 	if m.Site.NoQuorum {
@@ -111,7 +112,9 @@ func (m Map) DeadLetters() []Warning {
 	return found
 }
 
-// fetchWebhooks returns the notifier's webhooks, which are not nil. The rest of the status must not wait long for it.
+// fetchWebhooks asks the notifier for its webhooks. On success the result is never nil, because callers take nil to
+// mean that the notifier did not answer. The timeout is short, so that a slow notifier does not delay the rest of the
+// status.
 func fetchWebhooks(ctx context.Context, nc *nats.Conn) ([]api.Webhook, error) {
 	within, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
@@ -122,8 +125,9 @@ func fetchWebhooks(ctx context.Context, nc *nats.Conn) ([]api.Webhook, error) {
 	return append([]api.Webhook{}, hooks...), nil
 }
 
-// PeerWarnings reports peers that are unreachable or cannot reach this site, which a fail-over or fail-back would
-// reveal too late. A peer that ended the mirroring is reported for [SilenceRetention].
+// PeerWarnings reports peers that this site cannot reach, and peers that cannot reach this site. Without the warning,
+// an operator might learn of that only during a fail-over or fail-back. It also reports, for the duration
+// [SilenceRetention], each peer that has ended the mirroring.
 func PeerWarnings(c api.Contacts, now time.Time) []Warning {
 	var found []Warning
 	for _, p := range c.Peers {

@@ -14,7 +14,8 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// GivenUp says, in time and bytes, what only one side of a split brain has, and what uses that side.
+// GivenUp describes what is lost if one side of a split brain is given up: the duration and size of the writes that
+// only this side has, and the guests or clients that use it.
 func GivenUp(side api.SplitSide) string {
 	if len(side.Users) > 0 {
 		return changesText(side) + ", in use by " + UsersText(side)
@@ -22,8 +23,9 @@ func GivenUp(side api.SplitSide) string {
 	return changesText(side)
 }
 
-// UsersText names what uses a side, or returns "". Another site has chosen those names, and they end up in the comment of
-// a command, so they keep only what no shell acts on.
+// UsersText names the guests and clients that use one side of a split brain, or returns "" if there are none. The names
+// may come from another site, and end up in the comment of a shell command. So every character that a shell could act
+// on is replaced with an underscore.
 func UsersText(side api.SplitSide) string {
 	if side.InUse() && len(side.Users) == 0 {
 		return "unknown"
@@ -37,7 +39,7 @@ func UsersText(side api.SplitSide) string {
 	}, users)
 }
 
-// SidesFor returns the sides that a choice for a site keeps and gives up.
+// SidesFor returns which side of a split brain is kept and which is given up if the history of the site keep is chosen.
 func SidesFor(s *api.Split, keep string) (kept, givenUp api.SplitSide) {
 	if keep == s.Ours.Site {
 		return s.Ours, s.Theirs
@@ -45,8 +47,10 @@ func SidesFor(s *api.Split, keep string) (kept, givenUp api.SplitSide) {
 	return s.Theirs, s.Ours
 }
 
-// SparingUse returns a split brain whose advice gives up no side that is in use. If the first choice would, it either puts
-// the other choice first, or advises neither and says why.
+// SparingUse returns a copy of the split brain s that does not advise giving up a side that guests use. If only the
+// side that the first choice gives up is in use, the two choices are swapped. The new first choice is advised only if
+// it loses no changes. In the other cases of doubt, s.Keep becomes empty, so that neither side is advised, and s.Why
+// says why.
 func SparingUse(s api.Split) *api.Split {
 	choices := SplitChoices(&s)
 	if len(choices) < 2 {
@@ -78,6 +82,7 @@ func SparingUse(s api.Split) *api.Split {
 	return &s
 }
 
+// changesText describes the duration and size of the changes that only one side of a split brain has.
 func changesText(side api.SplitSide) string {
 	switch {
 	case side.Unmeasured:

@@ -33,8 +33,9 @@ func SplitsOf(all []Mirror) (groups []Splits) {
 	return groups
 }
 
-// Keep returns the site that suits all the directories, or "". One that is neither used nor changed at either site suits
-// both, so it must not choose for the others.
+// Keep returns the site whose history is advised for all the directories in g, or "" if the advice differs or is
+// missing. A directory that is neither used nor changed at either site loses nothing either way, so its advice counts
+// only if all directories are like that.
 func (g Splits) Keep() string {
 	matters := func(s api.SplitSide) bool { return s.InUse() || s.Entries > 0 }
 	deciding := slices.DeleteFunc(slices.Clone(g), func(m Mirror) bool { return !matters(m.Split.Ours) && !matters(m.Split.Theirs) })
@@ -55,7 +56,8 @@ func (g Splits) Directories() []string {
 
 func (g Splits) all(match func(Mirror) bool) bool { return lists.Count(g, match) == len(g) }
 
-// choice returns the way to keep a site's side, which has no steps if there is none.
+// choice returns the way to resolve the directory's split brain that keeps the history of the site keep. The result has
+// no steps if no such way is offered.
 func (m Mirror) choice(keep string) api.SplitChoice {
 	c, _ := lists.Find(SplitChoices(m.Split), func(c api.SplitChoice) bool { return c.Keep == keep })
 	return c
@@ -67,11 +69,13 @@ type Option struct {
 	Splits Splits
 }
 
-// GivesUp sums up the other sides.
+// GivesUp describes what the option discards at the site that is not kept.
 func (o Option) GivesUp() string { return o.Splits.givenUpFor(o.Keep) }
 
-// Options returns both choices for each directory. Directories share a choice only if the same side suits them. Those
-// choices come first, and then the others that give up nothing in use.
+// Options returns the ways to resolve the split brains in g. Each option keeps one site's history for some of the
+// directories, and each directory appears once for each site that it can keep. A site suits a directory if that site is
+// advised, or else if only that site is in use. Directories share an option only if the same site suits them. The
+// options that keep the suitable site come first, then those for unused directories, and then the rest.
 func (g Splits) Options() (all []Option) {
 	ours := g[0].Split.Ours.Site
 	theirs := g[0].Split.Theirs.Site
@@ -123,15 +127,16 @@ type sharedChoice struct {
 	splits  Splits
 }
 
-// Choices returns the remedies that keep one side of several directories at once, the advised ones first. None spans
-// directories that need different sides. all must have every directory of a scope.
+// Choices returns remedies that each resolve the split brains of several directories in g at once. The advised remedies
+// come first, and then those that give up nothing in use. Directories for which different sites are advised never share
+// a remedy. A command may name a whole tree, so all must list every directory that such a tree could contain.
 func (g Splits) Choices(all []Mirror) hints.Advice {
 	var choices []sharedChoice
 	forAll := g.Keep()
 	for _, m := range g {
 		keep := cmp.Or(forAll, m.Split.Keep)
 		for _, c := range SplitChoices(m.Split) {
-			if forAll == "" && keep != "" && c.Keep != keep { // the directory's own status has that choice
+			if forAll == "" && keep != "" && c.Keep != keep { // not advised; the status of the single directory still offers it
 				continue
 			}
 			c.Steps = lists.Map(c.Steps, func(s hints.Step) hints.Step { return withPath(s, "") })
@@ -173,7 +178,8 @@ func withPath(s hints.Step, path string) hints.Step {
 	return s.With(last, ancestors(s.Words[last])[0]+"/"+path)
 }
 
-// remedy returns the choice's steps, repeated for each of its scopes.
+// remedy returns the commands that apply the choice to all its directories. It repeats the choice's steps for each
+// directory or tree that is needed to cover them. all lists the directories that such a tree could contain.
 func (c sharedChoice) remedy(all []Mirror) hints.Remedy {
 	r := hints.Remedy{GivesUp: c.splits.givenUpFor(c.Keep), Effect: c.Effect}
 	for _, scope := range c.scopes(all) {
@@ -185,7 +191,8 @@ func (c sharedChoice) remedy(all []Mirror) hints.Remedy {
 	return r
 }
 
-// givenUpFor sums up the sides that keeping a site gives up.
+// givenUpFor describes what is discarded if the history of the site keep is kept for all directories in g, as in "2G in
+// 3 directories at b, 1 in use".
 func (g Splits) givenUpFor(keep string) string {
 	var site string
 	var bytes uint64
@@ -206,7 +213,9 @@ func (g Splits) givenUpFor(keep string) string {
 	return fmt.Sprintf("%s in %s at %s, %d in use", amount, quantity.Count(len(g), "directory", "directories"), site, inUse)
 }
 
-// scopes returns where the choice changes only its own directories. A resync of a tree skips those that are in order.
+// scopes returns the fewest directory names and trees for which the choice's commands change only the choice's own
+// directories. all lists the directories that a tree could contain. A resync of a tree skips healthy directories, so a
+// tree may contain those, unless the choice also promotes.
 func (c sharedChoice) scopes(all []Mirror) []string {
 	names := c.splits.Directories()
 	wanted := setOf(names)

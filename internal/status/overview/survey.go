@@ -24,7 +24,8 @@ type Survey struct {
 	FromLog bool
 }
 
-// FetchSurvey surveys a site. Unless all is set it fetches a [Brief], where that accounts for every directory.
+// FetchSurvey collects what the services of a site report. If all is set, the survey has a row for every directory.
+// Otherwise it omits the healthy directories, unless that brief form fails or may miss a problem.
 func FetchSurvey(ctx context.Context, nc *nats.Conn, all bool) (s Survey, err error) {
 	if s.Map, err = FetchOutline(ctx, nc); err != nil {
 		return Survey{}, err
@@ -56,8 +57,9 @@ func FetchSurvey(ctx context.Context, nc *nats.Conn, all bool) (s Survey, err er
 	return s, nil
 }
 
-// ShareOutages gives each paused replica the outage of its primary's site, which it cannot notice itself. A fail-over
-// must not leave it out.
+// ShareOutages sets the Outage of each paused replica whose primary's site is known to be silent. A paused replica does
+// not follow its primary, and so cannot notice the silence itself. Without the Outage, the advised fail-over would
+// leave that replica out.
 func (s *Survey) ShareOutages() {
 	outages := s.outages()
 	for i, row := range s.Rows {
@@ -119,7 +121,8 @@ type Assessment struct {
 	Covers func(Warning) bool
 }
 
-// Assess returns the assessment for the results of [FetchSurvey].
+// Assess turns the results of [FetchSurvey] into the site's warnings at the time at. If err is set, the only warning is
+// that the site cannot be assessed, and no earlier warning can be taken as resolved.
 func Assess(at time.Time, s Survey, err error) Assessment {
 	if err != nil {
 		warning := Unassessed("the site cannot be assessed: " + err.Error())
@@ -128,7 +131,7 @@ func Assess(at time.Time, s Survey, err error) Assessment {
 	return Assessment{At: at, Survey: s, Warnings: s.Warnings(), Covers: s.Covers}
 }
 
-// Unassessed returns the warning for a site whose policy service gives no map.
+// Unassessed returns the warning for a site that cannot be assessed, because its policy service does not answer.
 func Unassessed(message string) Warning {
 	return Warn(condition.MonitoringBlind, Named("policy"), message, hints.Do("start the policy service of a node"))
 }

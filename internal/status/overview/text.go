@@ -96,7 +96,8 @@ func MappingName(state string) string {
 	return cmp.Or(names[state], state)
 }
 
-// Some joins the first names with commas, up to the limit most, and appends the number of the rest.
+// Some joins names with commas. If there are more names than the limit most, it ends with the number of the rest, as in
+// "a, b and 3 more".
 func Some(names []string, most int) string {
 	if len(names) <= most {
 		return strings.Join(names, ", ")

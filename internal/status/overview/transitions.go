@@ -12,8 +12,9 @@ import (
 	"tidemark/internal/status/condition"
 )
 
-// FetchTransitions marks the rows whose problems are expected steps of adding or removing a directory. Call it after the
-// hosts have reported: a directory may have come or gone since the map was fetched. Without an answer, all problems count.
+// FetchTransitions asks policy which directories are being added or removed, and marks their rows in place. The
+// problems that are normal during such a transition then raise no warning. Call it after the hosts have reported,
+// because a directory may have come or gone since the survey began. If policy does not answer, no row is marked.
 func (s Survey) FetchTransitions(ctx context.Context, nc *nats.Conn) {
 	mayBeExpected := func(row Row) bool {
 		closed := row.contents == nil && row.State != Errored && !row.Healthy()
@@ -29,7 +30,9 @@ func (s Survey) FetchTransitions(ctx context.Context, nc *nats.Conn) {
 	}
 }
 
-// markTransitions marks the rows that are being removed, and those that are being added and still have their first steps.
+// markTransitions sets the Transition of each row whose directory is being removed. It does the same for a directory
+// that is being added, but only while the directory still has a problem that is normal for a new one, such as an
+// unfinished first sync.
 func (s Survey) markTransitions(all map[events.DirectoryID]api.Transition) {
 	for i := range s.Rows {
 		row := &s.Rows[i]
@@ -43,7 +46,8 @@ func (s Survey) markTransitions(all map[events.DirectoryID]api.Transition) {
 	}
 }
 
-// hasFirstSteps reports whether a directory has a problem that every new one has for a moment.
+// hasFirstSteps reports whether a directory has a problem that every new directory has for a moment, such as an
+// unfinished first sync or no replica yet.
 func (row Row) hasFirstSteps() bool {
 	// row is a copy. Ask what it would expect if it were new.
 	row.Transition = api.BeingAdded
@@ -51,7 +55,8 @@ func (row Row) hasFirstSteps() bool {
 	return slices.ContainsFunc(row.allWarnings(), row.expects) || slices.ContainsFunc(row.sharedCauses(), row.expectsShared)
 }
 
-// expects reports whether one of the directory's own warnings is only a step of its transition.
+// expects reports whether the warning w is normal while the directory is being added or removed, and so should not be
+// shown. It returns false for a directory that is in neither transition.
 func (row Row) expects(w Warning) bool {
 	if row.Transition != api.BeingAdded {
 		return row.Transition == api.BeingRemoved && w.Condition != condition.DiskFull
@@ -68,7 +73,9 @@ func (row Row) expects(w Warning) bool {
 	}
 }
 
-// expectsShared is [Row.expects] for a shared cause.
+// expectsShared reports whether c, a problem with another site or with the pool, is normal while the directory is being
+// added or removed. During a removal, every problem is normal except a silent site. While the directory is being added,
+// a sync is normal, and so is the lack of a replica that a peer could still provide.
 func (row Row) expectsShared(c sharedCause) bool {
 	if row.Transition != api.BeingAdded {
 		return row.Transition == api.BeingRemoved && c.state != api.ReplicaSilent
@@ -77,7 +84,8 @@ func (row Row) expectsShared(c sharedCause) bool {
 	return (lacksReplica && row.expectsReplica) || c.condition() == condition.CopySyncing
 }
 
-// sharedProblems returns the shared causes that need attention.
+// sharedProblems returns the directory's problems with other sites or with its pool, except those that are normal while
+// it is being added or removed.
 func (row Row) sharedProblems() []sharedCause {
 	return slices.DeleteFunc(row.sharedCauses(), row.expectsShared)
 }
@@ -87,7 +95,8 @@ func TransitionText(t api.Transition) string {
 	return map[api.Transition]string{api.BeingAdded: "being set up, and not protected yet", api.BeingRemoved: "being removed"}[t]
 }
 
-// TransitionNotes names the directories in each transition. They are no conditions, and so raise no alert or event.
+// TransitionNotes returns one note that names the healthy directories that are being added, and one for those that are
+// being removed. The notes are only shown, and raise no alert or event.
 func (s Survey) TransitionNotes() (notes []Cause) {
 	for _, t := range []api.Transition{api.BeingAdded, api.BeingRemoved} {
 		rows := slices.DeleteFunc(slices.Clone(s.Rows), func(row Row) bool { return row.Transition != t || !row.Healthy() })

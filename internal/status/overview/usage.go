@@ -57,9 +57,10 @@ type DirectoryUsage struct {
 	Items []api.Removable `json:"items,omitempty"`
 }
 
-// FetchUsage asks each host of m, which must have its directories, what takes its space. If items names a directory, as
-// POOL/DIR, that one also lists what removals would free. The hosts look at every file, so do not call it more often
-// than about once a minute.
+// FetchUsage asks each host of the site what takes its disk space, and sums up the replies. m must include the list of
+// directories. If items names a directory, as POOL/DIR, the result also lists what could be removed from that directory
+// and how much that would free. The hosts look at every file, so do not call FetchUsage more often than about once a
+// minute.
 func FetchUsage(ctx context.Context, nc *nats.Conn, m Map, items string) Usage {
 	hosts := slices.DeleteFunc(slices.Clone(m.Site.Instances), func(i api.Instance) bool { return !hostsDirectories(i) })
 	replies := make([]usageReply, len(hosts))
@@ -111,7 +112,8 @@ type usageSum struct {
 	sources     map[events.DirectoryID]events.DirectoryID // of clones
 }
 
-// sumUsage combines the replies. items is as for [FetchUsage].
+// sumUsage adds up the hosts' replies by node, by directory and by pool. items is empty, or names the directory that
+// also gets the list of what could be removed from it.
 func sumUsage(m Map, replies []usageReply, items string) Usage {
 	m.Directories = slices.Concat(m.Directories, m.Site.DrillClones())
 	u := Usage{Nodes: []NodeUsage{}, Pools: []PoolUsage{}, Directories: make([]DirectoryUsage, len(m.Directories))}
@@ -159,7 +161,8 @@ func (s usageSum) node(name string) *NodeUsage {
 	return s.nodes[name]
 }
 
-// addReplies adds each data folder once, however many services have measured it.
+// addReplies adds the space that the hosts report to the sums of their nodes and directories. Several services of a
+// node may report the same data folder, which is counted only once. A failed reply becomes the error of its node.
 func (s usageSum) addReplies(replies []usageReply) {
 	var order [][2]string // the keys of folders, each a node and a data folder
 	folders := map[[2]string][]*api.Usage{}
@@ -198,7 +201,8 @@ func (s usageSum) addReplies(replies []usageReply) {
 	}
 }
 
-// addCopy adds a copy to its directory. What is left of a removed directory counts only for its node.
+// addCopy adds the space of a copy to the sum of its directory. If the site no longer has that directory, a copy that
+// the operator may delete is listed among the leftovers of its node.
 func (s usageSum) addCopy(c api.CopyUsage) {
 	if d := s.directories[c.ID]; d != nil {
 		d.Add(c.Space)
@@ -209,8 +213,9 @@ func (s usageSum) addCopy(c api.CopyUsage) {
 	}
 }
 
-// isLeftover reports whether the operator may delete a copy whose directory the site does not have. Nodes report all that
-// lies among their copies, also that folder's marker and lost+found. An open copy is of a new directory.
+// isLeftover reports whether the operator may delete c, a reported copy whose directory the site does not list. Nodes
+// report every entry of the folder that holds their copies, including a marker file and lost+found, so the name must be
+// a valid directory ID. An open copy is no leftover either: its directory is too new to be listed.
 func isLeftover(c api.CopyUsage) bool {
 	if id := string(c.ID); id == "" || events.Token(id) != id {
 		return false
@@ -221,7 +226,9 @@ func isLeftover(c api.CopyUsage) bool {
 // explained returns the bytes whose use is known.
 func explained(s api.Space) uint64 { return s.UsedBytes - s.OtherBytes }
 
-// bestCopies returns each copy of a data folder once, as the service that has it open describes it.
+// bestCopies merges the replies of services that share a data folder, and returns each copy once. Only a service that
+// has a copy open can break down its space, so such a service's description is preferred. Among several of those, the
+// description that explains the most bytes wins.
 func bestCopies(replies []*api.Usage) (copies []api.CopyUsage) {
 	type place struct {
 		id     events.DirectoryID
@@ -250,8 +257,9 @@ func bestCopies(replies []*api.Usage) (copies []api.CopyUsage) {
 	return copies
 }
 
-// assignLinked counts each file that several copies share for only one of them: the copy that explains most of its bytes,
-// and among equals the source of the others. For the rest, the file counts as shared.
+// assignLinked makes sure that a file with hard links in several copies is counted only once. It adds the file to the
+// space of the copy that knows the use of most of the file's bytes. In a tie, a clone's source wins over the clone. The
+// other copies count the file in SharedBytes. It modifies and returns copies.
 func (s usageSum) assignLinked(copies []api.CopyUsage) []api.CopyUsage {
 	owners := map[uint64]int{} // by inode: an index in copies
 	for i, c := range copies {
@@ -283,7 +291,8 @@ func (s usageSum) assignLinked(copies []api.CopyUsage) []api.CopyUsage {
 	return copies
 }
 
-// generation returns through how many clones a directory descends from one that is no clone. A cycle cannot make it loop.
+// generation returns 0 for a directory that is not a clone, 1 for a clone of such a directory, and so on. The count is
+// bounded, in case the recorded sources form a cycle.
 func (s usageSum) generation(id events.DirectoryID) (n int) {
 	for ; s.sources[id] != "" && n < len(s.sources); id = s.sources[id] {
 		n++
@@ -291,7 +300,8 @@ func (s usageSum) generation(id events.DirectoryID) (n int) {
 	return n
 }
 
-// addStreams adds the journals whose files no host has found, because NATS runs elsewhere.
+// addStreams adds the size of each journal's stream to its directory, unless a host has already reported the journal's
+// files. Hosts find no such files if NATS runs elsewhere.
 func (s usageSum) addStreams(replies []usageReply) {
 	for _, r := range replies {
 		if r.problem() != "" {
@@ -306,7 +316,8 @@ func (s usageSum) addStreams(replies []usageReply) {
 	}
 }
 
-// addSilent adds the hosts that were not asked, because they have fallen silent or were stopped.
+// addSilent records an error for each node whose figures are missing, because a service of the node has fallen silent
+// or the node does not run.
 func (s usageSum) addSilent(m Map) {
 	for _, i := range m.Site.Silent {
 		if hostsDirectories(i) {
@@ -321,7 +332,8 @@ func (s usageSum) addSilent(m Map) {
 	}
 }
 
-// sumItems adds up what a removal frees in all copies.
+// sumItems returns the removable items that the hosts have reported for one directory. Each item appears once, with the
+// bytes that its removal would free in all copies together.
 func sumItems(replies []usageReply) (items []api.Removable) {
 	index := map[[2]string]int{}
 	for _, r := range replies {

@@ -53,7 +53,8 @@ func (w Warning) advising(do hints.Advice) Warning {
 	return w
 }
 
-// because returns the warning with a reason that is made of some values.
+// because returns the warning with a Reason that is made of the values. The reason is never shown. It keeps warnings of
+// one condition apart if they have different causes.
 func (w Warning) because(values ...any) Warning {
 	w.Reason = fmt.Sprintln(values...)
 	return w
@@ -71,8 +72,8 @@ func (row Row) warning(c condition.Name, do hints.Advice, format string, args ..
 	return Warn(c, Named(row.Directory), fmt.Sprintf(format, args...), do).In(row.Directory, row.ID)
 }
 
-// Merge removes duplicate warnings, which several directories may yield, and stably sorts the worst first. It modifies
-// all in place.
+// Merge removes duplicate warnings, which several directories may yield, and sorts the rest stably with the worst
+// first. It modifies its argument in place.
 func Merge(all []Warning) []Warning {
 	seen := make(map[Attention]bool, len(all))
 	once := slices.DeleteFunc(all, func(w Warning) bool {
@@ -81,7 +82,7 @@ func Merge(all []Warning) []Warning {
 		return known
 	})
 	order := func(w Warning) condition.Rank {
-		if w.Condition == condition.GuestRunsTwice { // that choice comes before the remedy for its split brain
+		if w.Condition == condition.GuestRunsTwice { // the operator must choose a guest before resolving its split brain
 			return w.Rank - 1
 		}
 		return w.Rank
