@@ -55,8 +55,9 @@ type Site struct {
 	CA    string // PEM file with the trusted certificate authorities; empty: the system's
 }
 
-// resolve converts a site for package gateway. If Creds names a file with a token, the token supplies the key, and the
-// addresses and the authority unless those are set.
+// resolve converts a site's settings for package gateway. Creds may name a file with an invitation token. The token
+// then supplies the key. It also supplies the site's addresses unless URL is set, and its certificate authority unless
+// CA is set.
 func (s Site) resolve() (gateway.Site, error) {
 	text, err := textfile.File(s.Creds, invite.TextBytesMax)
 	if err != nil || !invite.Is(text) { // gateway.Open reports a file that it cannot read
@@ -105,7 +106,8 @@ type closing struct {
 
 func newClosing() *closing { return &closing{done: make(chan struct{})} }
 
-// run calls end the first time, and returns its result. Later calls wait for that one, or until their ctx ends.
+// run calls end the first time that it is called, and returns end's result. A later call waits until that first call
+// has finished and returns nil, or returns the error of its own ctx if that ends first.
 func (c *closing) run(ctx context.Context, end func(context.Context) error) error {
 	if !c.begun.Swap(true) {
 		defer close(c.done)
@@ -203,8 +205,8 @@ func (d *Directory) Link(ctx context.Context, image, name string) error {
 	return d.onImage(ctx, image, name, func(id events.ImageID) events.Event { return events.ImageLinked{Image: id, Name: name} })
 }
 
-// Remove removes a name, and with the last name the image. That is refused while other clients have the image open. If
-// only this client has, the image remains as NAME.orphan-NUMBER until it is closed.
+// Remove removes one name of an image. Removing the last name removes the image, which is refused while other clients
+// have the image open. If only this client has it open, the image remains as NAME.orphan-NUMBER until it is closed.
 func (d *Directory) Remove(ctx context.Context, image string) error {
 	return d.onImage(ctx, image, image, func(id events.ImageID) events.Event { return events.ImageUnlinked{Image: id, Name: image} })
 }
@@ -230,7 +232,8 @@ func (d *Directory) find(ctx context.Context, image string) (clientproto.Descrip
 	return found, public(err)
 }
 
-// onImage executes the operation that intent builds from an image's ID. name is the name to validate first.
+// onImage looks an image up, and executes the operation that intent builds from the image's ID. name is the image name
+// or snapshot name that the operation contains, and must be valid.
 func (d *Directory) onImage(ctx context.Context, image, name string, intent func(events.ImageID) events.Event) error {
 	found, err := d.find(ctx, image)
 	if err != nil {
@@ -305,8 +308,8 @@ func (i *Image) check(offset, length uint64, changes bool) error {
 	return nil
 }
 
-// result prepares the error of a request for the caller. If the image was closed meanwhile, it returns that instead,
-// because the request's own error could look like an eviction.
+// result prepares the error of a request for the caller. If the image was closed meanwhile, result returns the error
+// for a closed image instead, because the request's own error could look like an eviction.
 func (i *Image) result(err error) error {
 	if err == nil {
 		return nil

@@ -93,8 +93,9 @@ func (l *link) runConn(ctx context.Context) error {
 	return err
 }
 
-// find attaches to the first site that has an owner, and updates the route. It stops the link if all sites fail
-// permanently.
+// find connects the link to the owner of its directory, at the first site that accepts it. It returns the connection
+// and the owner's reply, and remembers the site for the next time. If every site fails in a way that a retry cannot
+// cure, find also stops the link.
 func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.AttachReply, err error) {
 	l.mu.Lock()
 	req := l.hello
@@ -109,7 +110,7 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 	l.mu.Unlock()
 
 	candidates := make([]candidate, len(l.sites))
-	if !l.route.chosen {
+	if !l.route.chosen { // before the first attach, rule out the sites with a replaced or unrelated primary
 		if candidates, err = l.choose(ctx, name, req, hasLog); err != nil {
 			if !hasLog && isPermanent(err, hasLog) { // a link with a log waits for the operator
 				l.stop(err)
@@ -141,7 +142,8 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 		case err == nil:
 			err = why
 		case !hasLog && fault.CodeOf(why) == fault.SplitBrain:
-			// A split brain needs an operator, so its code must prevail: only a new code gets a log line.
+			// A split brain needs an operator, so the combined error takes its code. An error is logged only if its code
+			// differs from that of the previous attempt.
 			err = fault.New(fault.SplitBrain, "%w; %w", why, err)
 		default:
 			err = fault.New(fault.CodeOf(err), "%w; %w", err, why)
@@ -158,8 +160,9 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 	return nil, reply, err
 }
 
-// isPermanent reports whether retrying a site is pointless. A link that has a front log gives up only if the directory
-// is gone or has a different history.
+// isPermanent reports whether a site's error makes it pointless to try that site again. hasLog says that the link has a
+// front log, which may hold undelivered writes. Such a link gives up only if the directory is gone or has a different
+// history.
 func isPermanent(err error, hasLog bool) bool {
 	switch fault.CodeOf(err) {
 	case fault.NotFound, fault.SplitBrain:
@@ -171,8 +174,12 @@ func isPermanent(err error, hasLog bool) bool {
 	}
 }
 
-// attach sends the request to one site, and updates at.id and at.channel. If that fails or is slow, it starts a search
-// for a better path, which the next attempt uses. For a probe, conn is nil.
+// attach sends an attach request to the directory's owner at the site at.site. It returns the new connection to the
+// owner, and the owner's reply. If the request is only a probe, conn is nil. attach stores the directory's id and the
+// NATS connection that it used in at.
+//
+// If the request fails or is slow, attach searches in the background for another node of the site that reaches the
+// owner. The next attempt uses that node.
 func (l *link) attach(
 	ctx context.Context, at *route, name events.DirectoryName, req api.AttachRequest,
 ) (conn *transport.Conn, reply api.AttachReply, err error) {
@@ -218,9 +225,12 @@ func (l *link) attach(
 	return conn, reply, doubtSplitBrain(answered, c.nc, err)
 }
 
-// reconcile stores the state that an owner has returned, and records the losses that no replay can repair.
+// reconcile compares the owner's reply to an attach with what the client has written. It records a loss for each image
+// whose acknowledged writes the owner lacks and the front log cannot replay. Then it durably stores the owner's history
+// and position, so that the client never returns to a replaced primary.
 func (l *link) reconcile(reply api.AttachReply) error {
-	// lastCommon is the last position that the client's history shares with the owner's.
+	// lastCommon is the last position that the client's history shares with the owner's. If the owner lacks nothing,
+	// it is ongoing, the highest possible value.
 	lastCommon := cmp.Or(l.route.lastCommon, ongoing)
 	if reply.Common < l.state.Seen {
 		lastCommon = reply.Common
@@ -236,11 +246,13 @@ func (l *link) reconcile(reply api.AttachReply) error {
 	}
 
 	l.state.Drill = reply.Drill
-	if reply.Drill { // no history is stored: no other site has a drill's directory, and each night brings new names
+	// The temporary directory of a fail-over drill needs no record. No other site has it, and the records would pile
+	// up, because each night's drill uses new names.
+	if reply.Drill {
 		return nil
 	}
 	err := l.storeHistory(l.state.Directory, reply.State, recordLost)
-	if err != nil && reply.State.Reign == l.state.Reign {
+	if err != nil && reply.State.Reign == l.state.Reign { // the same site is primary, and has lost nothing
 		// A gateway with a full disk still follows restarts and take-overs, which lose no flushed write.
 		l.logger.Warn("the directory is served without a record of its new tag", "error", err)
 		return nil
@@ -248,14 +260,16 @@ func (l *link) reconcile(reply api.AttachReply) error {
 	return err
 }
 
-// resume takes over a new connection. It completes the requests that the journal already has, and starts to send the
-// others. At the first attach it creates the front log.
+// resume continues the link on a new connection to an owner. reply is the owner's reply to the attach, and reply.Last
+// is the number of this client's last request in the journal. resume completes the requests up to that number, and
+// starts to send the later ones. At the link's first attach, it creates the front log.
 func (l *link) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 	l.mu.Lock()
 	defer l.unlock()
 	if err := l.reconcile(reply); err != nil {
 		return err
 	}
+	// If the owner lacks positions that the client has seen, remember where the histories diverge. Zero means nowhere.
 	if reply.Common < l.state.Seen && (l.common == 0 || reply.Common < l.common) {
 		l.common = reply.Common
 	}
@@ -294,8 +308,10 @@ func (l *link) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 	return nil
 }
 
-// loadReplays reads acknowledged requests from the front log, and puts them at the front of the queue. It starts at the
-// first request that the journal lacks, or earlier if the reply has outcomes that the client may not have seen.
+// loadReplays reads acknowledged requests back from the front log after an attach, and puts them at the front of the
+// send queue. It starts after reply.Last, the last request that the owner's journal has. It starts earlier if the reply
+// has results that the client may never have processed: the id of a created image or, after a restart of the client,
+// any result.
 func (l *link) loadReplays(reply api.AttachReply) error {
 	l.dropRetired()
 	// The replays are the requests whose numbers lie strictly between after and before.
@@ -332,8 +348,10 @@ func (l *link) loadReplays(reply api.AttachReply) error {
 	return nil
 }
 
-// disconnected resets the link after its connection or an attempt has failed, and returns the delay before the next
-// attempt. It stops a link that is leaving, or has neither users nor a front log.
+// disconnected resets the link after its connection to the owner, or an attempt to connect, has failed with err.
+// Unanswered requests and calls stay queued for the next connection. disconnected returns the delay before the next
+// attempt, which grows with the length of the outage. It stops the link instead if the link is leaving, or has neither
+// users nor a front log.
 func (l *link) disconnected(err error) time.Duration {
 	l.mu.Lock()
 	defer l.unlock()
@@ -343,8 +361,10 @@ func (l *link) disconnected(err error) time.Duration {
 		return 0
 	}
 
+	// Acknowledge the writes that wait for room in the cache, as far as they fit now. The others must wait for their
+	// results, because the next owner may have them already, or may give their images other ids.
 	l.cacheWaiting(0)
-	l.cache.waiting = nil // the next owner may have them already, or may give their images other ids
+	l.cache.waiting = nil
 	l.conn = nil
 	l.stage = finding
 	l.cache.recall = nil
@@ -373,7 +393,9 @@ func (l *link) disconnected(err error) time.Duration {
 	return min(max(delay, retryMin), retryMax)
 }
 
-// end fails all waiting requests and calls, and closes the front log. A log that no owner will accept is moved away.
+// end shuts the link down for the reason why. It fails all waiting requests and calls, and closes the front log. If the
+// directory is gone or has a different history, no owner will accept the log, so the log is moved to the folder
+// "refused". The log of a directory that existed only for a fail-over drill is deleted when that directory is gone.
 func (l *link) end(why error) {
 	l.mu.Lock()
 	defer l.unlock()

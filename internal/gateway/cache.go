@@ -23,8 +23,9 @@ func (l *link) cacheFull() bool {
 	return l.cache.pending.count >= pendingMax || l.cache.pending.bytes >= l.pendingBytesMax()
 }
 
-// mayCache reports whether a queued write may be acknowledged without the owner. Nothing is cached while a barrier is
-// queued, because the barrier may be waiting for the cached writes to be delivered.
+// mayCache reports whether a queued write may be acknowledged before the owner has it. That needs a lease on the image.
+// It is also ruled out while a barrier is queued, which is a request such as a snapshot or a close. The barrier may be
+// waiting until all acknowledged writes are delivered.
 func (l *link) mayCache(r *request) bool {
 	queued := r.done != nil && !r.inFlight && !r.retired
 	if !queued || r.hold.err != nil || l.barriers != 0 {
@@ -33,9 +34,10 @@ func (l *link) mayCache(r *request) bool {
 	return slices.Contains(l.cache.leases, r.hold.Image)
 }
 
-// cacheWrite stores a queued write in the front log, and acknowledges it. It reports whether the log took it.
+// cacheWrite stores a queued write in the front log, and acknowledges it before the owner has it. If the log cannot be
+// written, cacheWrite returns false, and the write stays unacknowledged.
 func (l *link) cacheWrite(r *request) bool {
-	r.entry.Before = []events.Position{r.hold.since} // names the lease
+	r.entry.Before = []events.Position{r.hold.since} // tells the owner under which lease the write was acknowledged
 	l.log.add(r.entry, l.committed)
 	if l.log.write(&l.state, l.committed) != nil {
 		r.entry.Before = nil
@@ -48,8 +50,10 @@ func (l *link) cacheWrite(r *request) bool {
 	return true
 }
 
-// cacheWaiting caches the waiting writes that have room, in order. Those that have waited for the given delay may use
-// the reserve. A write that can no longer be cached stays in the queue, and is acknowledged after its outcome.
+// cacheWaiting logs and acknowledges the writes that have been waiting for room in the write cache, oldest first, as
+// far as there is room. The last quarter of the cache is a reserve, which a write may use only after it has waited for
+// delay. A write that may no longer be cached, as after a recall of its lease, stays in the send queue and is
+// acknowledged when the owner has executed it.
 func (l *link) cacheWaiting(delay time.Duration) {
 	c := &l.cache
 	for len(c.waiting) > 0 {

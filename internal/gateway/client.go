@@ -74,7 +74,7 @@ type Config struct {
 	// Separate keeps a gateway out of its site's process, and reports whether it is outside already. It is nil for one that
 	// never runs there.
 	Separate func(why string) bool
-	// Apart says why such a gateway runs in its own process, or returns "" in the site's.
+	// Apart returns why such a gateway runs in its own process, or "" while it runs in the site's process.
 	Apart func() string
 }
 
@@ -199,7 +199,9 @@ func (c *Client) loadID() error {
 	return nil
 }
 
-// resumeLinks starts a link for each existing front log. It moves away logs without a header, and duplicates.
+// resumeLinks starts a link, the client's attachment to one directory, for each front log in the data folder. A front
+// log stores the acknowledged requests that the directory's owner may still lack. A log without a header, or a second
+// log for the same directory, is moved to the folder "refused".
 func (c *Client) resumeLinks() error {
 	names, err := c.fs.ReadDir(filepath.Join(c.data, linksFolder))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -229,7 +231,9 @@ func (c *Client) resumeLinks() error {
 	return err
 }
 
-// startLink creates a link, calls prepare on it, and runs it. The caller holds mu.
+// startLink creates the client's link to the directory that s names, and runs the link in the background. prepare may
+// set the link's fields first. The link then takes back the images that s records as mapped to block devices or as
+// being written by guests. The caller holds c.mu.
 func (c *Client) startLink(s linkState, prepare func(*link)) *link {
 	l := &link{clientEnv: &c.clientEnv, ended: make(chan struct{}), state: s, holds: map[clienttable.Subject]*hold{}}
 	l.next = 1
@@ -268,7 +272,9 @@ func (c *Client) Directory(ctx context.Context, name events.DirectoryName) (*Dir
 	return c.directoryWith(ctx, name, deviceproto.Wanted{})
 }
 
-// directoryWith is [Client.Directory]. If it starts a link, that attaches only to the directory of the wanted image.
+// directoryWith returns a handle on a directory, which the caller must close. It uses the client's running link to that
+// directory, or starts a new link. Two sites may have unrelated directories of the same name. So if wanted names an
+// image, a new link attaches only to the directory that the image belongs to.
 func (c *Client) directoryWith(ctx context.Context, name events.DirectoryName, wanted deviceproto.Wanted) (*Directory, error) {
 	for {
 		c.mu.Lock()
@@ -299,9 +305,12 @@ func (c *Client) directoryWith(ctx context.Context, name events.DirectoryName, w
 	}
 }
 
-// Close waits, until ctx ends, for links without users to deliver their pending writes, and then stops all links. It
-// returns an error if a front log is left: at a gateway, only if that has undelivered requests. The next [Open] resumes
-// the log.
+// Close stops the client. It first waits, until ctx ends, for the directories that are no longer in use to receive
+// their pending writes.
+//
+// Close returns an error if a front log, the local record of a directory's acknowledged writes, stays in the data
+// folder. A gateway also keeps logs to remember its open images, so there a log is an error only if it has undelivered
+// requests. The next [Open] resumes every log that stays.
 func (c *Client) Close(ctx context.Context) error {
 	c.mu.Lock()
 	links := slices.Collect(maps.Values(c.links))

@@ -15,9 +15,10 @@ import (
 
 // This file supports owners and gateways of earlier releases.
 
-// doubtSplitBrain returns err, unless that is a split brain from a node of a cluster that does not prove its quorum. An
-// owner of release 0.3.0 or earlier that is cut off takes the history of its successor for a diverged one, and the link
-// would give up its front log.
+// doubtSplitBrain returns err, the error of an attach. But if err is a split brain, and nc leads to a cluster node that
+// cannot prove its quorum, it returns NoQuorum instead, so that the link retries. An owner of release 0.3.0 or earlier
+// that is cut off from its cluster mistakes the history of the owner that replaced it for a diverged history. If the
+// link believed that, it would give up its front log.
 func doubtSplitBrain(ctx context.Context, nc *nats.Conn, err error) error {
 	if fault.CodeOf(err) != fault.SplitBrain {
 		return err
@@ -54,10 +55,12 @@ func (l *link) probeByAttach(
 	return reply, err
 }
 
-// inheritsTether serves a guest that started under a gateway of release 0.4.0. It reports whether the image is still as
-// that guest has left it, and whether the guest writes to it. found is the image's version at the guest's start. There
-// are two proofs: the owner has confirmed the earlier gateway's right to write, and no session has used that right
-// since; or the image has not changed at all.
+// inheritsTether decides whether a guest that started under a gateway of release 0.4.0, which had no tethers, may get a
+// tether now. proven reports that the image is still as the guest has left it, and writes that the guest writes to the
+// image. now is the owner's description of the image, and found is the image's UUID and version at the guest's start.
+//
+// There are two possible proofs. Either the owner has confirmed the earlier gateway's right to write, and no session
+// has used that right since. Or the image has not changed at all.
 func (l *link) inheritsTether(h *hold, now clientproto.Opened, found string) (proven, writes bool) {
 	image := deviceproto.Reply{Identity: l.identityOf(h), Content: *now.Content}
 	keptRight := h.restored && h.mode >= events.Writing

@@ -91,11 +91,11 @@ type site struct {
 	refusedAt time.Time
 }
 
-// maintain keeps the site connected until ctx ends.
+// maintain keeps a NATS connection to the site until ctx ends. name is the client's name.
 //
-// A connection reconnects by itself, also to the servers that it has learned of. But it does not report every cause of
-// failure, and keeps the key and the authorities that it began with. So while it is down, new connections are tried
-// too, and the first that succeeds replaces it.
+// A NATS connection reconnects by itself, also to servers that it has learned of. But it does not report every cause of
+// failure, and it keeps the key and the certificate authorities that it began with. So while the connection is down,
+// maintain also tries new connections, and the first that succeeds replaces the old connection.
 func (s *site) maintain(ctx context.Context, name string) {
 	defer func() { s.conn.Load().Close() }() // Close accepts nil
 	backoff := wait.Backoff{First: connectDelay, Max: 5 * connectDelay}
@@ -151,7 +151,7 @@ func (s *site) awaitReconnect(ctx context.Context, nc *nats.Conn) {
 
 func (s *site) connect(name string) (*nats.Conn, error) {
 	options := []nats.Option{
-		detour.Allow(nil), // each link chooses its own: see [path]
+		detour.Allow(nil), // a detour leads through another node of the site; each link chooses its own (see [path])
 		detour.Inherit(s.conn.Load()),
 		nats.IgnoreAuthErrorAbort(), // a node that is starting may refuse every key for a moment
 		nats.CustomReconnectDelay(func(int) time.Duration { return s.retryDelay(connectDelay + rand.N(connectDelay)) }),
@@ -194,7 +194,8 @@ func rejectsKey(err error) bool {
 		errors.Is(err, nats.ErrAccountAuthExpired) || errors.Is(err, nats.ErrNkeysNotSupported)
 }
 
-// stateAfter returns the state that the result of an attempt indicates.
+// stateAfter returns the state of a site after an attempt to connect to it has ended with err, which is nil for
+// success.
 func stateAfter(err error) SiteState {
 	var untrusted *tls.CertificateVerificationError
 	var file *keys.FileError
@@ -211,7 +212,7 @@ func stateAfter(err error) SiteState {
 	return Unreachable
 }
 
-// remedy says what ends the failure err.
+// remedy returns advice for the operator on how to fix err, the error of an attempt to connect to the site.
 func (s *site) remedy(err error) string {
 	var file *keys.FileError
 	switch state := stateAfter(err); {
@@ -229,7 +230,8 @@ func (s *site) remedy(err error) string {
 	return "check that the site runs, and that its NATS server listens at an address that this host reaches"
 }
 
-// record stores the result of an attempt, and logs it if it differs from the last.
+// record stores the result of an attempt to connect to the site; err is nil for success. If the site's state has
+// changed, record logs the change and notifies the links.
 func (s *site) record(err error, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -239,7 +241,7 @@ func (s *site) record(err error, now time.Time) {
 	case state.Refused():
 		s.refusedAt = now
 	case state == Unreachable && was.Refused() && now.Sub(s.refusedAt) < refusalTimeout:
-		return // a recent refusal outranks silence
+		return // keep the recent refusal, or a cluster with a dead node would alternate between the two states
 	}
 	s.state = state
 	s.why = err

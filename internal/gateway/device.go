@@ -27,7 +27,10 @@ const (
 
 var errNotMapped = fault.New(deviceproto.Ended, "the gateway no longer has the image open for this device: its log says why")
 
-// ServeHelper answers a request of package deviceproto. It implements [nbd.Config].Private, and needs [Config.Gateway].
+// ServeHelper answers a JSON request of package deviceproto, such as a block device's helper process sends. It returns
+// the JSON reply, which also carries any error. If the request maps or resumes a device, it also returns the session
+// that serves the device's I/O; otherwise that result is nil. It implements [nbd.Config].Private, and needs
+// [Config.Gateway].
 func (c *Client) ServeHelper(ctx context.Context, request []byte) ([]byte, nbd.Device) {
 	var reply deviceproto.Reply
 	s, err := c.serveHelper(ctx, request, &reply)
@@ -47,8 +50,9 @@ func (c *Client) ServeHelper(ctx context.Context, request []byte) ([]byte, nbd.D
 	return asJSON(reply)(nil), nil
 }
 
-// serveHelper executes a helper's request. Map and Resume return a session, which carries its own reply. The other verbs
-// return none, and put their results, if any, into reply.
+// serveHelper executes a JSON request of package deviceproto, such as a block device's helper process sends. The verbs
+// Map and Resume return the session that serves the device's I/O, and that session carries its own reply. The other
+// verbs return a nil session, and put their results, if any, into reply.
 func (c *Client) serveHelper(ctx context.Context, request []byte, reply *deviceproto.Reply) (*deviceSession, error) {
 	var req deviceproto.Request
 	parseErr := json.Unmarshal(request, &req)
@@ -97,7 +101,7 @@ func (c *Client) serveHelper(ctx context.Context, request []byte, reply *devicep
 		hasID := func(m *mapping) bool { return m.ID == req.ID }
 		return nil, c.withTether(name, hasID, (*link).admitDestinations)
 	case deviceproto.Unmap:
-		if f := req.Failed; f != nil {
+		if f := req.Failed; f != nil { // the device has returned errors, so its user knows of any lost writes
 			c.losses.Reported(loss.Image{History: f.History, ID: f.Image})
 		}
 		return nil, c.unmap(ctx, name.DirectoryName, req.ID)
@@ -111,7 +115,9 @@ func NeededBy(guest string) string {
 	return fmt.Sprintf("a restart of the site would have given the guest %.64q I/O errors", guest)
 }
 
-// separateFor keeps the gateway out of its site's process if a request needs that. It fails while the gateway is there.
+// separateFor makes sure that the gateway runs in a process of its own, if the request needs that. A gateway may
+// otherwise run inside the process of its site. A separate process is needed by an explicit Separate request and by a
+// writable block device. While the gateway is still inside the site's process, such a request fails with NotReady.
 func (c *Client) separateFor(req deviceproto.Request) error {
 	var why string
 	switch {
@@ -120,9 +126,10 @@ func (c *Client) separateFor(req deviceproto.Request) error {
 	case req.Verb == deviceproto.Separate:
 		why = NeededBy(req.Guest)
 	case (req.Verb == deviceproto.Map || req.Verb == deviceproto.Resume) && !req.ReadOnly:
-		why = "it serves a writable block device" // which needs package ioflusher, and the site lacks the capability
+		// Such a device needs package ioflusher, which needs a Linux capability that the site's process lacks.
+		why = "it serves a writable block device"
 	}
-	if why == "" || c.separate == nil || c.separate(why) {
+	if why == "" || c.separate == nil || c.separate(why) { // separate returns true if the gateway is outside already
 		return nil
 	}
 	return fault.New(fault.NotReady, "the gateway is leaving the site's process")
@@ -161,8 +168,9 @@ func (c *Client) inspect(ctx context.Context, name events.ImageName) (reply devi
 	return reply, err
 }
 
-// mappedLink returns the link that may have a directory's mappings. It starts no link, because a link that has a mapping
-// never leaves.
+// mappedLink returns the client's existing link to a directory, so that the caller can look for a mapping: an image
+// that the link keeps open for a block device or a guest. It starts no link. A link with a mapping keeps running, so if
+// there is no link, there is no mapping either, and the error is errNotMapped.
 func (c *Client) mappedLink(name events.DirectoryName) (*link, error) {
 	c.mu.Lock()
 	l := c.links[name]
@@ -191,7 +199,9 @@ func (c *Client) findMapping(name events.DirectoryName, id string) (*link, *mapp
 	return nil, nil, errNotMapped
 }
 
-// mapImage begins a mapping, and returns its first session.
+// mapImage answers [deviceproto.Map]. It opens an image for a block device, and records a mapping, which keeps the
+// image open across reconnects of the device's helper process. Unless the request is read-only, it also takes the right
+// to write. It returns the session that serves the device's I/O.
 func (c *Client) mapImage(ctx context.Context, name events.ImageName, req deviceproto.Request) (*deviceSession, error) {
 	// The helper may have missed the reply to an earlier try.
 	if err := c.unmap(ctx, name.DirectoryName, req.ID); err != nil && fault.CodeOf(err) != deviceproto.Ended {
@@ -251,8 +261,12 @@ type takenError struct {
 
 func (e *takenError) Unwrap() error { return e.error }
 
-// beginMapping records a mapping of an open image. All sessions of a gateway share one right to write, so the owner
-// cannot keep them apart: beginMapping waits a moment for another writer at this gateway to leave, and then refuses.
+// beginMapping fills in and stores m, a new mapping, which keeps an open image open for a block device. opened is the
+// owner's description of the image. An image with lost writes is refused.
+//
+// All sessions of a gateway share one right to write, so the owner cannot keep two writers at the same gateway apart.
+// Therefore beginMapping itself refuses a writable mapping if the image has another writer here, unless the image is
+// shared. If that writer may be about to leave, beginMapping first waits a few seconds for it.
 func (l *link) beginMapping(ctx context.Context, m *mapping, image *Image, opened clientproto.Opened) error {
 	h := image.hold
 	try := func() (mayEndSoon bool, err error) {
@@ -273,6 +287,7 @@ func (l *link) beginMapping(ctx context.Context, m *mapping, image *Image, opene
 
 		m.Image = opened.Description
 		m.Shared = opened.Shared
+		// Base is the version of the content that the device finds. Use an upper bound unless the owner has reported it.
 		m.Base = max(h.since, l.state.Seen)
 		m.BaseIsBound = true
 		if opened.Content != nil {
@@ -297,8 +312,12 @@ func (l *link) beginMapping(ctx context.Context, m *mapping, image *Image, opene
 	}
 }
 
-// checkNoWriter returns an error if a guest or a device of this gateway writes to an image, and whether that may end
-// soon. It ends the mapping of a helper that has been away for helperAwayTimeout.
+// checkNoWriter returns an error if a guest or a block device of this gateway writes to the image of h. name is the
+// image's name for that error. mayEndSoon reports whether the writer may be about to leave, so that another try is
+// worthwhile.
+//
+// A device whose helper process has been disconnected for longer than helperAwayTimeout does not count as a writer:
+// checkNoWriter ends that device's mapping.
 func (l *link) checkNoWriter(h *hold, name string) (mayEndSoon bool, err error) {
 	m := l.mappedWriter(h)
 	helperAway := m != nil && !m.isTether() && m.session == nil
@@ -309,7 +328,7 @@ func (l *link) checkNoWriter(h *hold, name string) (mayEndSoon bool, err error) 
 	l.releaseMappings(nil)
 
 	m = l.mappedWriter(h)
-	keptForGuest := h.hasGuest() && h.lowering == 0
+	keptForGuest := h.hasGuest() && h.lowering == 0 // no queued request gives up the guest's right to write
 	switch {
 	case m != nil && m.isTether():
 		return true, m.errTethered(name)
@@ -333,8 +352,9 @@ func (l *link) describe(ctx context.Context, h *hold, req clientproto.LookupRequ
 	return callJSON[clientproto.Opened](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Lookup}, hold: h}, req)
 }
 
-// unmap answers [deviceproto.Unmap]: it flushes a mapping's writes, and ends it. A mapping that does not exist is no
-// error. If ctx ends first, the link still releases the image.
+// unmap answers [deviceproto.Unmap]: it flushes the writes of the block device whose mapping has the given id, and
+// closes the device's image. It succeeds if there is no such mapping. If ctx ends first, the image is still released in
+// the background.
 func (c *Client) unmap(ctx context.Context, name events.DirectoryName, id string) error {
 	stored, _ := c.beginning.Load(id)
 	if cancel, ok := stored.(*context.CancelFunc); ok { // its helper has given up waiting
@@ -352,7 +372,8 @@ func (c *Client) unmap(ctx context.Context, name events.DirectoryName, id string
 	return cmp.Or(flushErr, releaseErr)
 }
 
-// dropMapping ends a mapping that has no device. done is as for [link.releaseMappings].
+// dropMapping ends a mapping whose block device is gone or was never set up, and releases the mapping's image. done,
+// which may be nil, is called when the owner has executed the release, or at once if the release cannot be sent now.
 func (l *link) dropMapping(m *mapping, done func(error)) {
 	l.mu.Lock()
 	defer l.unlock()
@@ -371,7 +392,9 @@ type deviceSession struct {
 	hangUp context.CancelFunc // closes ended
 }
 
-// resumeMapping returns a new session of a mapping, once the owner has confirmed its hold.
+// resumeMapping returns a new session for the helper process of a block device, and ends the helper's previous session.
+// m is the mapping that keeps the device's image open, and name is the image's name as the helper knows it.
+// resumeMapping waits until the owner has confirmed that this client still holds the image.
 func (l *link) resumeMapping(ctx context.Context, m *mapping, name string) (*deviceSession, error) {
 	lasting, hangUp := context.WithCancel(context.WithoutCancel(ctx))
 	s := &deviceSession{Image: &Image{link: l, hold: m.hold, mapping: m}, ended: lasting.Done(), hangUp: hangUp}
@@ -393,8 +416,11 @@ func (l *link) resumeMapping(ctx context.Context, m *mapping, name string) (*dev
 	return s, nil
 }
 
-// describe returns what the helper must know about the image now, or why the mapping cannot continue. A new session
-// also has the content verified, because the image may have gone back in time while nothing remembered its reads.
+// describe asks the owner about a block device's image, and returns the reply for the device's helper process: the
+// image's identity, its size, and its new name if it was renamed. If the device cannot continue, the error says why.
+//
+// isNew is set for the first call of a session. A read-only device then also has the image's content verified, because
+// the image may have gone back in time while no record existed of what the device had read.
 func (s *deviceSession) describe(ctx context.Context, isNew bool) (deviceproto.Reply, error) {
 	l, m := s.link, s.mapping
 	opened, err := s.lookUp(ctx, isNew)
@@ -414,8 +440,12 @@ func (s *deviceSession) describe(ctx context.Context, isNew bool) (deviceproto.R
 	return reply, cmp.Or(m.err(), err)
 }
 
-// lookUp asks the owner about the image. A lookup without a name counts as an open, which recalls other clients' leases.
-// So a poll asks by name, for as long as that leads to the image.
+// lookUp asks the owner to describe a block device's image. isNew is set for a session's first lookup; the later
+// lookups are polls.
+//
+// A lookup without a name refers to the held image, but the owner counts it as an open, and so recalls other clients'
+// leases. To avoid that, a poll first asks by the image's last known name. It asks without a name only if that name no
+// longer leads to the image, or if the device shows a snapshot.
 func (s *deviceSession) lookUp(ctx context.Context, isNew bool) (clientproto.Opened, error) {
 	req := clientproto.LookupRequest{Content: isNew && s.mapping.ReadOnly, Mapped: !s.mapping.ReadOnly}
 	if !isNew && s.found.Snapshot == 0 {
@@ -433,7 +463,8 @@ func (s *deviceSession) lookUp(ctx context.Context, isNew bool) (clientproto.Ope
 	return opened, err
 }
 
-// watch ends the session when the helper's knowledge is out of date.
+// watch polls the owner, and ends a block device's session when the image's size or name has changed, or when the
+// device cannot continue. The device's helper process then reconnects, and learns of the change from the new reply.
 func (s *deviceSession) watch(ctx context.Context) {
 	defer s.hangUp()
 	for wait.Sleep(ctx, describeInterval) {
@@ -445,7 +476,9 @@ func (s *deviceSession) watch(ctx context.Context) {
 	}
 }
 
-// take acquires the right to write. Unlike a guest's first write, it does not wait for an idle writer.
+// take acquires the right to write for a block device. If another client has that right, take returns a [takenError],
+// which names that client if the owner has identified it. Unlike a guest's first write, take does not wait for an idle
+// writer to close the image.
 func (s *deviceSession) take(ctx context.Context) error {
 	c := &call{Call: clientproto.Call{Verb: clientproto.AwaitRight}, hold: s.hold}
 	reply, err := callJSON[clientproto.RightReply](ctx, s.link, c, clientproto.RightRequest{Identify: true})
@@ -464,7 +497,9 @@ func (s *deviceSession) take(ctx context.Context) error {
 // Ended implements [nbd.Device].
 func (s *deviceSession) Ended() <-chan struct{} { return s.ended }
 
-// detach closes the session to requests, and reports whether it was the mapping's current one.
+// detach closes a block device's session to requests. It reports whether the session was still the device's current
+// session, and had not been replaced by a reconnect. In that case the device's helper process counts as away from now
+// on.
 func (s *deviceSession) detach() (current bool) {
 	s.hangUp()
 	s.end(false)
@@ -482,7 +517,9 @@ func (s *deviceSession) detach() (current bool) {
 // Abandon implements [nbd.Abandoner]. The mapping keeps the right to write, so no reservation is needed.
 func (s *deviceSession) Abandon() { s.end(false) }
 
-// Close implements [nbd.Device]. It gives up the lease, which would block snapshots while this gateway is stopped.
+// Close implements [nbd.Device]. It ends one connection of a block device's helper process, and flushes the
+// connection's writes. The device's mapping keeps the image open, with the right to write, because the helper may
+// reconnect. But Close gives up the lease, which would block snapshots while this gateway is stopped.
 func (s *deviceSession) Close(ctx context.Context) error {
 	l, h := s.link, s.hold
 	if !s.detach() || s.mapping.ReadOnly {

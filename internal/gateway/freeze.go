@@ -15,8 +15,12 @@ import (
 	"tidemark/internal/proto/transport"
 )
 
-// handleFreeze ends the link's last freeze, and begins the one that the owner orders. The order has only numbers. The
-// names are those that the images had when they were opened here, so an owner can freeze nothing else.
+// handleFreeze executes the owner's order to freeze the users of some images, through the hooks of this host. err is
+// the error from decoding the order. Every order first ends the previous freeze, so an order without images only thaws.
+// A freeze that cannot be done is reported to the owner, and is no error.
+//
+// The order has only image ids. The hooks get the names that those images had when they were opened here, so an owner
+// can freeze nothing else.
 func (l *link) handleFreeze(order clientproto.Freeze, err error) error {
 	if err != nil || l.freezer == nil {
 		return clientproto.ErrMalformed
@@ -65,8 +69,10 @@ func (l *link) handleFreeze(order clientproto.Freeze, err error) error {
 	return nil
 }
 
-// freeze keeps images frozen until thaw is closed or conn ends, and then reports the result to the owner. opens has
-// [hold].opens of each image as the freeze began. It is called without the lock.
+// freeze keeps the users of the named images frozen until thaw is closed or conn ends. It tells the owner when they are
+// frozen and when they are thawed, under the id of the owner's order. opens has the number of writable sessions that
+// each image had ever had when the freeze began. A session that opens later is not frozen, so the freeze then counts as
+// failed. freeze is called without the link's lock.
 func (l *link) freeze(conn *transport.Conn, id uint64, images []string, opens map[*hold]int, thaw <-chan struct{}) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()

@@ -32,8 +32,10 @@ func (h *hold) hasMode(mode events.HoldMode) bool {
 	return h.mode >= mode && h.lowering == 0 && !h.restored
 }
 
-// change submits a write, or a request without an event that only waits for the right to write. If the hold lacks that
-// right, it parks the request and starts to acquire it.
+// change submits a write, or a request without an event that only waits for the right to write. If the link does not
+// have that right yet, the request is parked: it waits in the image's hold while the right is acquired in the
+// background. The first write of a tethered guest is parked too, until the owner has confirmed that the image's content
+// is unchanged.
 func (l *link) change(r *request) {
 	h := r.hold
 	switch {
@@ -51,11 +53,16 @@ func (l *link) change(r *request) {
 	}
 }
 
-// acquire tries once to get the right to write, and then resubmits the parked requests. It waits for other writers in a
-// call, so that the link's other images are still served.
+// acquire tries once to get the right to write an image. Then it resubmits the requests that were parked to wait for
+// that right, or fails them with the error. If an idle writer still has the right, the resubmitted requests are parked
+// again and start another try.
+//
+// acquire waits for other writers with a call, not with a numbered request. Requests are executed in order, so a
+// waiting request would block the directory's other images.
 func (l *link) acquire(h *hold) {
 	l.mu.Lock()
 	ctx := context.Background()
+	// Only a gateway, which is the client that tracks losses, keeps waiting while another writer is idle.
 	req := clientproto.RightRequest{Patient: l.losses != nil, Yielded: h.handedOverAt}
 	l.unlock()
 	awaitRight := &call{Call: clientproto.Call{Verb: clientproto.AwaitRight}, hold: h}
@@ -103,7 +110,8 @@ func (l *link) acquire(h *hold) {
 	}
 }
 
-// setMode updates a hold after the owner has executed r, a request for a mode.
+// setMode updates the hold on an image after the owner has executed r, a request to change the hold's mode (closed,
+// reading, writing and so on). version is the version that the owner gave to that request.
 func (l *link) setMode(r *request, version events.Position) {
 	h, mode := r.hold, r.entry.Notice.Mode
 	keepsRight := h.mode >= events.Writing && mode >= events.Writing // only the lease comes or goes
@@ -121,7 +129,9 @@ func (l *link) setMode(r *request, version events.Position) {
 	l.recordWriting(h)
 }
 
-// confirm updates a hold that has survived a recovery. atOwner is the owner's record of that hold.
+// confirm brings the hold on an image into line with atOwner, the owner's record of that hold, after the link has
+// reconnected. The two differ if the right to write was handed over to another client meanwhile, or if a fail-over has
+// lost such a hand-over.
 func (l *link) confirm(h *hold, atOwner clienttable.Hold) {
 	h.since = atOwner.Since
 	switch {
@@ -133,12 +143,14 @@ func (l *link) confirm(h *hold, atOwner clienttable.Hold) {
 	case h.mode < events.Writing && atOwner.Mode >= events.Writing: // a fail-over has lost the hand-over
 		h.mode = atOwner.Mode
 		h.handedOverAt = 0
-	case h.restored && l.mappedWriter(h) != nil: // it may have a lease to give up
+	case h.restored && l.mappedWriter(h) != nil: // the gateway's previous process may have left a lease to give up
 		h.mode = atOwner.Mode
 	}
 }
 
-// repark parks the unacknowledged writes of a hold that was handed over, until it has the right to write again.
+// repark is called when the right to write an image has been handed over to another client. It withdraws the image's
+// unacknowledged writes from the send queue, and parks them in the hold, where they wait until the link has the right
+// again. They stay ahead of the writes that were parked already.
 func (l *link) repark(h *hold) {
 	later := h.parked
 	h.parked = nil
@@ -159,13 +171,14 @@ func (l *link) repark(h *hold) {
 	h.parked = append(h.parked, later...)
 }
 
-// release removes a session or a reservation from a hold. Removing the last one ends the hold; otherwise its mode is
-// lowered to at most keep. done, which may be nil, receives the result.
+// release removes one user, such as a session, from the hold on an image. If that was the last user, release asks the
+// owner to close the image. Otherwise it asks the owner to lower the hold's mode to keep, if the mode is higher. done,
+// which may be nil, receives the result.
 func (l *link) release(h *hold, keep events.HoldMode, done func(error)) {
 	r := &request{waiter: waiter{done: done, since: time.Now()}}
 	h.refs--
 	l.users--
-	if h.refs > 0 && h.refs == h.mappings { // no guest remains that could need the right to write
+	if h.refs > 0 && h.refs == h.mappings { // only block devices and tethers remain, so keep just what they need
 		keep = min(keep, l.modeToKeep(h, true))
 	}
 
@@ -204,7 +217,8 @@ type reservation struct {
 	at    events.Position // an operator's clear of the image after this position ends the reservation
 }
 
-// hasGuest reports whether a guest relies on being the image's only writer. h may be nil.
+// hasGuest reports whether a guest may rely on being the image's only writer. That is so if the image is not shared,
+// and the hold has the right to write or had it until a hand-over. h may be nil.
 func (h *hold) hasGuest() bool {
 	if h == nil || h.shared {
 		return false
@@ -217,10 +231,11 @@ func (l *link) isReserved(h *hold) bool {
 	return r != nil && r.hold == h
 }
 
-// reserve begins or renews a reservation. Only a gateway reserves, and only for a guest that relies on being the only
-// writer. A writable mapping keeps the right to write by itself.
+// reserve begins or renews a reservation, which keeps an image open with the right to write for a guest that may
+// reconnect. Only a gateway reserves, and only for a guest that relies on being the image's only writer. An image that
+// is mapped for writing needs no reservation, because the mapping keeps the right.
 func (l *link) reserve(h *hold) {
-	guestMayReturn := l.losses != nil && h.err == nil && h.hasGuest()
+	guestMayReturn := l.losses != nil && h.err == nil && h.hasGuest() // only a gateway has losses
 	if !guestMayReturn || l.mappedWriter(h) != nil {
 		return
 	}
@@ -239,8 +254,9 @@ func (l *link) endReservation(image events.ImageID) {
 	}
 }
 
-// expireReservations ends the reservations that have timed out. It counts only time in which a guest could have opened
-// its image.
+// expireReservations gives up the images that were reserved for disconnected guests, if the guest has not returned
+// within the link's timeout. While no owner serves the directory, a guest could not reopen its image, so the timeout
+// starts again.
 func (l *link) expireReservations(now time.Time) {
 	for image, r := range l.reserved {
 		if l.stage != serving {
@@ -252,9 +268,10 @@ func (l *link) expireReservations(now time.Time) {
 	}
 }
 
-// restoreReservations reserves the images that the guests of an earlier process were writing to.
+// restoreReservations is called when a gateway starts a link. It reserves the right to write for each image that a
+// guest was writing to under the gateway's previous process, because that guest may reconnect and continue.
 func (l *link) restoreReservations() {
-	if l.losses == nil {
+	if l.losses == nil { // the client is not a gateway
 		return
 	}
 	for _, d := range l.state.Writing {
@@ -272,9 +289,11 @@ func (l *link) restoreReservations() {
 	}
 }
 
-// recordWriting records in the link's state whether a hold's image must be reserved after a restart.
+// recordWriting adds the image of h to the stored list of images that guests are writing to, or removes it from that
+// list. After a restart, the gateway reserves the listed images for their guests. For a listed image, the link also
+// tracks the position of its last write, to detect a loss of that write.
 func (l *link) recordWriting(h *hold) {
-	if l.losses == nil || l.log == nil || h.Snapshot != 0 {
+	if l.losses == nil || l.log == nil || h.Snapshot != 0 { // only a gateway has losses
 		return
 	}
 	s := &l.state
@@ -296,7 +315,9 @@ func (l *link) recordWriting(h *hold) {
 	}
 }
 
-// recordLoss makes a gateway's sessions on an image fail until the loss has been reported to a guest.
+// recordLoss records that an image has lost acknowledged writes. The gateway's sessions on the image then fail, until a
+// guest has been told of the loss or an operator clears it after the position at. why is the reason to show. recordLoss
+// does nothing unless the client is a gateway.
 func (l *link) recordLoss(image events.ImageID, at events.Position, why string) {
 	if l.losses == nil {
 		return
@@ -307,17 +328,20 @@ func (l *link) recordLoss(image events.ImageID, at events.Position, why string) 
 	}
 }
 
-// recordLostWrites records a loss, and fails the hold, for each image in written whose last change is after lastCommon,
-// the last position that the history still has. It removes those images from written. It does nothing unless the client
-// is a gateway.
+// recordLostWrites records a loss for each image whose acknowledged writes the owner lacks, and fails the hold on that
+// image. written has the position of the gateway's last write to each image. A write is lost if it is after lastCommon,
+// the last position that the client's history shares with the owner's. now is the state that the owner has just
+// returned.
+//
+// The images with a loss are removed from written. recordLostWrites does nothing unless the client is a gateway.
 func (l *link) recordLostWrites(now api.AttachState, written positions, lastCommon events.Position) error {
 	for image, last := range written {
 		if last <= lastCommon || l.losses == nil {
 			continue
 		}
 		why := fmt.Sprintf("the primary of %s lacks writes up to position %v that were answered here", l.state.Directory, last)
-		// Only a later clear may end the loss. lastCommon cannot serve as the bound: it is too early if the owner cannot
-		// determine it.
+		// An operator's clear ends the loss only if it comes after the position that is recorded here. lastCommon will not
+		// do: if the owner cannot determine it, it is too early, and an old clear would end the loss.
 		if err := l.losses.Record(loss.Image{History: now.History, ID: image}, min(last, now.Seen), why); err != nil {
 			return err
 		}
@@ -329,8 +353,9 @@ func (l *link) recordLostWrites(now api.AttachState, written positions, lastComm
 	return nil
 }
 
-// abandonLog is called for a front log that no site accepts. It records the undelivered cached writes as losses, and
-// stores the link's last positions, because the directory may be served again without that log.
+// abandonLog is called for a front log that no site accepts. It records a loss for each logged write that was
+// acknowledged under a lease but has no result from an owner. It also stores the link's last positions in the
+// directory's history file, because the directory may later be served without this log.
 func (l *link) abandonLog() error {
 	stored, _, logErr := readLog(l.fs, l.log.dir)
 	for _, e := range stored.records {

@@ -46,8 +46,10 @@ func (l *link) hasUsers() bool {
 	return l.users > 0
 }
 
-// unfinished reports whether the next process has to complete the link's work. A gateway also keeps a front log for
-// its mappings and reservations, so there only an undelivered request counts.
+// unfinished returns the name of the link's directory, and reports whether the link has work that the client must
+// complete after its next start. Normally that is so whenever the link still has a front log. But a gateway also uses
+// the log to remember the images that it keeps open for devices and guests. So at a gateway, only an undelivered
+// request counts.
 func (l *link) unfinished() (events.DirectoryName, bool) {
 	l.mu.Lock()
 	defer l.unlock()
@@ -58,9 +60,10 @@ func (l *link) unfinished() (events.DirectoryName, bool) {
 	return l.state.Directory, !isGateway || l.undelivered().count > 0
 }
 
-// undelivered returns the acknowledged requests that the owner may lack, and the bytes of their data.
+// undelivered counts the requests that the client has acknowledged to its users but that the owner may lack, and the
+// bytes of their data.
 func (l *link) undelivered() (all load) {
-	if l.log != nil && l.log.reopened { // its requests are queued only once an owner has answered
+	if l.log != nil && l.log.reopened { // an earlier process left the log, whose requests are not in the queue yet
 		all = l.log.inherited
 	}
 	for _, r := range l.requests {
@@ -72,7 +75,8 @@ func (l *link) undelivered() (all load) {
 	return all
 }
 
-// unreportedEviction returns the eviction if no user has received it yet, or else zero. l may be nil.
+// unreportedEviction returns the owner's notice that it has evicted this client from the directory, if no user has
+// received that notice as an error yet. Otherwise it returns the zero value. l may be nil.
 func (l *link) unreportedEviction() eviction {
 	if l == nil {
 		return eviction{}
@@ -197,7 +201,7 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 	if !slices.Contains(h.openedAs, image) {
 		h.openedAs = append(h.openedAs, image)
 	}
-	if !readOnly && nbd.User(ctx) != "" {
+	if !readOnly && nbd.User(ctx) != "" { // a freeze must know which NBD clients can write to the image
 		if h.guests == nil {
 			h.guests = map[string]int{}
 		}
@@ -220,7 +224,8 @@ func (i *Image) Take(ctx context.Context) error {
 	return i.link.await(ctx, &r.waiter, i.hold, func() { i.change(r) })
 }
 
-// change submits a change for this session; see [link.change].
+// change submits a write of this session, or a request that only acquires the right to write. It fails the request if a
+// block device or another guest of this gateway writes to the image. The caller holds the link's lock.
 func (i *Image) change(r *request) {
 	if err := i.checkNoOtherWriter(); err != nil {
 		i.link.answer(&r.waiter, err)
@@ -266,9 +271,12 @@ func (i *Image) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
 	i.changeRange(ctx, z.Offset, z.Length, step, z.FUA, done, part)
 }
 
-// changeRange splits a range into requests of at most step bytes, and submits them; with fua a flush follows. part
-// prepares one request. The function that it returns builds the event, under the lock, because the image's id may
-// change.
+// changeRange writes or zeroes a range of the image, in requests of at most step bytes each. It calls done once, when
+// all requests are answered. If fua (force unit access) is set, it also flushes before it calls done.
+//
+// part is called for each request, with the offset and length of that request. part returns a function that builds the
+// request's journal event. That function runs later, under the link's lock, because a recovery may give the image
+// another id.
 func (i *Image) changeRange(ctx context.Context, off, length, step uint64, fua bool, done func(error),
 	part func(r *request, at, n uint64) func(events.ImageID) events.Event,
 ) {
@@ -303,8 +311,9 @@ func (i *Image) waiter(ctx context.Context) waiter {
 	return waiter{session: &i.session, group: group}
 }
 
-// Await calls an asynchronous method and returns its result. If ctx ends first, the requests that it started are
-// canceled.
+// Await makes an asynchronous method of the image, such as Write or Flush, synchronous. begin must call that method
+// with the ctx and done that begin is given, and Await returns the result. If ctx ends first, the requests that the
+// method has started are canceled.
 func (i *Image) Await(ctx context.Context, begin func(ctx context.Context, done func(error))) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -315,7 +324,9 @@ func (i *Image) Await(ctx context.Context, begin func(ctx context.Context, done 
 	return i.link.wait(ctx, answered, func(w *waiter) bool { return w.group == group })
 }
 
-// start is [link.start], but fails once the session is closed, or its mapping has ended.
+// start begins a request of this session: it calls begin under the link's lock to queue the request, whose waiter is w.
+// done receives the result. The request fails without a call of begin if the link rejects requests, if the session is
+// closed, or if the session belongs to a block device whose mapping has ended.
 func (i *Image) start(w *waiter, done func(error), begin func()) {
 	i.link.start(w, i.hold, done, func() {
 		switch err := i.mapping.err(); {
@@ -388,7 +399,9 @@ func (i *Image) AsyncReads(ctx context.Context) nbd.StartRead {
 	}
 }
 
-// readCall returns a call that fills p, of at most [clientproto.ReadMax] bytes.
+// readCall returns a call that reads from the image at off into p, which has at most [clientproto.ReadMax] bytes. The
+// owner's answer also has the versions of the objects that were read. The read fails if those versions show another
+// client's write that this session must not see.
 func (i *Image) readCall(p []byte, off uint64) *call {
 	return &call{
 		Call:   clientproto.Call{Verb: clientproto.Read, Offset: off, Length: uint64(len(p))},
@@ -404,7 +417,8 @@ func (i *Image) readCall(p []byte, off uint64) *call {
 	}
 }
 
-// dispatchRead queues a read after the cached writes that it must see.
+// dispatchRead queues a read. The read is sent only after the owner has received the overlapping writes that this
+// client has already acknowledged, so that the read sees them.
 func (l *link) dispatchRead(c *call) {
 	c.after = l.overlapping(c.hold, c.Offset, c.Length)
 	l.dispatch(c)
@@ -415,12 +429,16 @@ func (i *Image) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, 
 	extents, err := i.extents(ctx, "", off, length)
 	i.link.mu.Lock()
 	defer i.link.unlock()
-	if i.hold.handedOverAt != 0 { // report all as data, because only a read detects another client's writes
+	// After this client has handed over its right to write, another client may have written. Only a read detects that,
+	// so report the whole range as data, which the caller has to read.
+	if i.hold.handedOverAt != 0 {
 		extents = []nbd.Extent{{Length: length}}
 	}
 	return extents, err
 }
 
+// extents asks the owner which parts of a range are allocated or, if bitmap is not empty, which parts the dirty bitmap
+// with that name or id marks.
 func (i *Image) extents(ctx context.Context, bitmap string, off, length uint64) ([]nbd.Extent, error) {
 	c := &call{
 		Call:   clientproto.Call{Verb: clientproto.Extents, Offset: off, Length: length},
@@ -430,7 +448,8 @@ func (i *Image) extents(ctx context.Context, bitmap string, off, length uint64) 
 	return callJSON[[]nbd.Extent](ctx, i.link, c, bitmap)
 }
 
-// Bitmaps implements [nbd.Device].
+// Bitmaps implements [nbd.Device]. It lists the image's dirty bitmaps, each of which shows the changes since one
+// snapshot. The owner names each bitmap as NAME@ID, or only as NAME if the owner does not support ids.
 func (i *Image) Bitmaps(ctx context.Context) (all []nbd.Bitmap) {
 	const withIDs = true
 	c := &call{Call: clientproto.Call{Verb: clientproto.Bitmaps}, hold: i.hold}
@@ -452,8 +471,12 @@ func (*Image) Ended() <-chan struct{} { return nil }
 // Abandon implements [nbd.Abandoner]. Unacknowledged requests are not resent.
 func (i *Image) Abandon() { i.end(true) }
 
-// end closes the session to new requests, cancels its waiting ones, and begins or ends the guest's reservation. It
-// reports whether the session has written.
+// end closes the session to new requests, and cancels the requests that still wait. It reports whether the session has
+// written. It may be called repeatedly.
+//
+// broken means that the guest's connection has ended without a clean disconnect. The guest may then reconnect, so a
+// gateway reserves the right to write for it. If a session that has written ends cleanly, any such reservation of the
+// image ends.
 func (i *Image) end(broken bool) (wrote bool) {
 	l, h := i.link, i.hold
 	l.mu.Lock()
@@ -494,11 +517,12 @@ func (i *Image) Close(ctx context.Context) (err error) {
 	return cmp.Or(err, releaseErr)
 }
 
-// flush makes the acknowledged writes durable, on behalf of no session.
+// flush asks the owner to make all acknowledged writes durable, and waits for the answer. The flush belongs to no
+// session, so it also works after a session has been closed.
 func (l *link) flush(ctx context.Context, h *hold) error {
 	c := &call{Call: clientproto.Call{Verb: clientproto.Flush}, hold: h}
 	return l.await(ctx, &c.waiter, h, func() {
-		c.after = l.cache.last
+		c.after = l.cache.last // the owner must first have the last write that was acknowledged under a lease
 		l.dispatch(c)
 	})
 }
@@ -515,8 +539,9 @@ func awaitRelease(ctx context.Context, release func(done func(error))) error {
 	}
 }
 
-// release removes the session from its hold. After the last writer it gives up the lease or the right to write, unless
-// the guest may return.
+// release removes the session from the link's hold on the image, and passes the result to done. If the session was the
+// last writer, the link gives up the right to write. But if a guest or block device may reconnect, the link keeps that
+// right and gives up only its lease.
 func (i *Image) release(done func(error)) {
 	l, h := i.link, i.hold
 	l.mu.Lock()
@@ -529,8 +554,12 @@ func (i *Image) release(done func(error)) {
 	l.pump()
 }
 
-// modeToKeep returns the highest mode that a hold needs after one of its users has gone. writerLeft is set if that was
-// a writer which will not return; its hand-over is then forgotten.
+// modeToKeep returns the highest mode that the hold on an image still needs after one of the hold's users has gone. The
+// caller lowers the hold to that mode. The modes are, from high to low: Caching (the right to write, with a lease),
+// Writing (the right alone), and Reserving (open without the right).
+//
+// writerLeft means that the user was a writer and will not return. If no other writer remains, modeToKeep also forgets
+// that the right was handed over to another client, because no writer here could be surprised by that client's writes.
 func (l *link) modeToKeep(h *hold, writerLeft bool) events.HoldMode {
 	switch m := l.mappedWriter(h); {
 	case h.writers > 0, m != nil && m.session != nil: // a writer is connected
@@ -588,8 +617,11 @@ func (e exports) Open(ctx context.Context, export string) (nbd.Device, error) {
 	return image.guarded(), nil
 }
 
-// guarded wraps the session for a guest, so that it reports recorded losses. It first turns a failed reservation of the
-// image into such a loss.
+// guarded returns the session as a device for a guest. The device's requests fail while the image has a loss, which is
+// an acknowledged write that the directory lacks. A snapshot is returned unwrapped.
+//
+// The gateway may have reserved the right to write the image for a disconnected guest, and then have lost that right.
+// The new session may be that guest's, so guarded first records the failed reservation as a loss.
 func (i *Image) guarded() nbd.Device {
 	l, h := i.link, i.hold
 	l.mu.Lock()

@@ -86,7 +86,7 @@ type link struct {
 	common   events.Position
 	eviction eviction
 	setbacks uint64        // counts the failures of [isSetback]
-	thaw     chan struct{} // closed to end the last freeze; nil once it is
+	thaw     chan struct{} // closing it ends the last freeze; nil after that
 }
 
 // outage records since when and why a link has made no progress. It is zero while the link makes progress.
@@ -199,12 +199,14 @@ type calls struct {
 	all      []*call
 	inFlight int
 	lastID   uint64
-	// starved is set if some calls may have priority.
+	// starved is set while some calls may have priority over requests; see [calls.prioritize].
 	starved bool
 }
 
-// prioritize gives the waiting calls priority over further requests, except calls that lead to more requests. Each
-// change that fails for lack of space ends the connection, and with it the calls sent after the change.
+// prioritize lets the waiting calls, such as reads and flushes, go ahead of further changes. It is called when the
+// owner has run out of space. Each change that fails for lack of space ends the connection, so a call that was sent
+// after that change would never be answered. AwaitRight gets no priority, because it leads to more changes, and neither
+// do the calls that manage the link itself.
 func (cs *calls) prioritize() {
 	for _, c := range cs.all {
 		c.priority = c.Verb <= clientproto.Lookup && c.Verb != clientproto.AwaitRight
@@ -213,8 +215,10 @@ func (cs *calls) prioritize() {
 	cs.starved = true
 }
 
-// mustGoFirst reports whether the requests from number on must wait, because a priority call can be answered without
-// them. It clears starved once there is no such call.
+// mustGoFirst reports whether the link must hold back its numbered requests, so that a call with priority is answered
+// first. Calls such as reads get priority when the owner runs out of space, because each change that fails then ends
+// the connection. number is the number of the oldest queued request. A call that has to wait for queued requests holds
+// nothing back. Once no call holds the requests back, mustGoFirst turns the priority off.
 func (cs *calls) mustGoFirst(number uint64) bool {
 	if !cs.starved {
 		return false
@@ -229,7 +233,7 @@ func (cs *calls) mustGoFirst(number uint64) bool {
 		case c.Verb < clientproto.Flush: // reads, extents and bitmaps
 			return true
 		}
-		return time.Now().Before(c.priorityUntil)
+		return time.Now().Before(c.priorityUntil) // a flush or lookup may wait for other clients without limit
 	})
 	return cs.starved
 }
@@ -260,7 +264,7 @@ type hold struct {
 	shared    bool
 	// openedAs has the names by which sessions have opened it. Like Name, they may be another image's by now.
 	openedAs []string
-	// guests counts the writable sessions of each [nbd.User], and opens all that there have been.
+	// guests counts the open writable sessions of each [nbd.User]. opens counts all such sessions that were ever opened.
 	guests map[string]int
 	opens  int
 	local  []*Image // the sessions whose process is known
@@ -301,7 +305,8 @@ func (l *link) answer(w *waiter, err error) {
 	}
 }
 
-// cancel fails the chosen waiters with err. Their requests are not sent again, unless they lower or end a hold.
+// cancel fails the requests and calls whose waiters match chosen, with err. A canceled request is not sent again,
+// unless it closes an image or gives up a lease or the right to write.
 func (l *link) cancel(err error, chosen func(*waiter) bool) {
 	l.cancelRequests(err, chosen)
 	l.calls.all = slices.DeleteFunc(l.calls.all, func(c *call) bool {
@@ -310,7 +315,9 @@ func (l *link) cancel(err error, chosen func(*waiter) bool) {
 	})
 }
 
-// cancelRequests is like cancel, but leaves the calls alone, so it is safe while an answer is being handled.
+// cancelRequests fails the queued and parked requests whose waiters match chosen, with err. A canceled request is not
+// sent again, unless it closes an image or gives up a lease or the right to write. Unlike [link.cancel], it does not
+// change the list of calls, so it is safe while the answer to a call is being handled.
 func (l *link) cancelRequests(err error, chosen func(*waiter) bool) {
 	for _, r := range l.requests {
 		failed := l.failChosen(&r.waiter, err, chosen)
@@ -352,7 +359,9 @@ func (l *link) timeoutError() error {
 	return fault.New(fault.Timeout, "no owner has served %s within %v: %w", l.state.Directory, l.timeout, l.outage.why)
 }
 
-// expire ends the reservations and mappings, and fails the waiters that have timed out.
+// expire enforces the link's timeouts. It releases the images that were kept for guests and block devices that have not
+// returned in time. It also fails the requests and calls that have waited too long or, if the link rejects new
+// requests, all that have a timeout.
 func (l *link) expire(now time.Time) {
 	l.mu.Lock()
 	defer l.unlock()
@@ -394,7 +403,8 @@ func (l *link) wait(ctx context.Context, answered <-chan error, match func(*wait
 	return <-answered
 }
 
-// interrupt cancels the waiters that match, with a context's error and the cause of an outage.
+// interrupt cancels the requests and calls whose waiters match, because their context has ended with err. If the owner
+// is out of reach at the time, the reason for that is added to the error.
 func (l *link) interrupt(err error, match func(*waiter) bool) {
 	l.mu.Lock()
 	defer l.unlock()
@@ -404,7 +414,9 @@ func (l *link) interrupt(err error, match func(*waiter) bool) {
 	l.cancel(err, match)
 }
 
-// start is the asynchronous form of await.
+// start calls begin under the link's lock to queue a request or a call, whose waiter is w. done receives the result
+// later. If the link or the hold h, which may be nil, rejects requests, done receives that error and begin is not
+// called. The caller must not hold the lock.
 func (l *link) start(w *waiter, h *hold, done func(error), begin func()) {
 	w.done = done
 	w.since = time.Now()
@@ -433,8 +445,9 @@ func (l *link) dispatch(c *call) {
 	l.pump()
 }
 
-// callJSON makes a call whose request and reply are JSON. The call follows the cached writes that overlap its range. A
-// call without a hold follows all queued requests, if any write is cached.
+// callJSON sends the call c to the owner with body as JSON, waits for the answer, and decodes it. The answer must
+// reflect the writes that the client has acknowledged but not yet delivered. So the call waits for those of them that
+// overlap its range. A call that concerns no open image waits for all queued requests, if there is any such write.
 func callJSON[Reply any](ctx context.Context, l *link, c *call, body any) (reply Reply, err error) {
 	c.Body = asJSON(body)(nil)
 	c.onAnswer = func(a clientproto.Answer) error { return json.Unmarshal(a.Body, &reply) }

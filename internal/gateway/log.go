@@ -109,7 +109,8 @@ type segment struct {
 	bytes             int64
 }
 
-// decodeSegment decodes a file. One without a header yields generation zero.
+// decodeSegment decodes one of the two files of a front log, up to the first invalid frame. A file without a valid
+// header is no error: the result is then an empty segment, whose Generation is zero.
 func decodeSegment(file []byte) (s segment, err error) {
 	kind, body, rest := cutFrame(file, 0)
 	if kind != frameHeader || json.Unmarshal(body, &s.header) != nil {
@@ -141,7 +142,9 @@ func appendEntry(all []events.Entry, body []byte) ([]events.Entry, error) {
 
 func byNumber(a, b events.Entry) int { return cmp.Compare(a.Request.Number, b.Request.Number) }
 
-// readLog returns the newer segment with the records of both, sorted by number. Records up to floor may be missing.
+// readLog reads the front log in dir, which consists of two files that are written alternately. It returns the newer
+// file's header and state, together with the logged requests of both files, sorted by request number. The older file's
+// requests are left out if that file is incomplete. Requests with numbers up to floor may be missing from the result.
 func readLog(fsys vfs.FS, dir string) (newer segment, floor uint64, err error) {
 	var older segment
 	for i := range 2 {
@@ -190,8 +193,8 @@ func (l *frontLog) openFiles() (err error) {
 
 func (l *frontLog) file() vfs.File { return l.files[l.head.Generation%2] }
 
-// createLog creates a front log and syncs it, so that its state survives a power loss. Without that state the restarted
-// client could not report to the owner that its holds are void.
+// createLog creates a front log in dir, with the link's state s, and syncs it so that the state survives a power loss.
+// Without that state, the restarted client could not tell the owner that the client no longer has its images open.
 func createLog(fsys vfs.FS, dir string, s linkState) (*frontLog, error) {
 	l := &frontLog{fs: fsys, dir: dir, limit: segmentBytes}
 	err := fsys.MkdirAll(dir)
@@ -207,7 +210,8 @@ func createLog(fsys vfs.FS, dir string, s linkState) (*frontLog, error) {
 	return l, nil
 }
 
-// openLog returns an existing log, its state, and the number up to which its requests were known to be safe.
+// openLog opens the front log that an earlier process has left in dir. It returns the log, the link's last stored
+// state, and committed: the request number up to which all requests were known to be durable at the owner.
 func openLog(fsys vfs.FS, dir string) (_ *frontLog, _ linkState, committed uint64, err error) {
 	s, floor, err := readLog(fsys, dir)
 	if err != nil {
@@ -221,7 +225,8 @@ func openLog(fsys vfs.FS, dir string) (_ *frontLog, _ linkState, committed uint6
 	l := &frontLog{fs: fsys, dir: dir, limit: segmentBytes, head: s.header, end: s.bytes, reopened: true, spareSerial: spare.Serial}
 	l.highest = max(s.Floor, spare.Floor)
 	l.floor = max(floor, spare.Floor)
-	if spare.Generation == s.Generation && spare.End == s.bytes { // the log has not grown since, so the spare's state is newer
+	// The spare file takes the state while the log cannot grow. If the log has not grown since, that state is newer.
+	if spare.Generation == s.Generation && spare.End == s.bytes {
 		spare.State.Images = s.State.Images
 		s.State = spare.State
 	}
@@ -247,7 +252,8 @@ func openLog(fsys vfs.FS, dir string) (_ *frontLog, _ linkState, committed uint6
 	return l, s.State, committed, nil
 }
 
-// rotate switches to the other file.
+// rotate switches the front log to the other of its two files, and so discards that file's old records. It begins the
+// file with a new header, which contains the link's state s.
 func (l *frontLog) rotate(s linkState) error {
 	next := header{
 		Format:     logFormat,
@@ -273,9 +279,12 @@ func (l *frontLog) rotate(s linkState) error {
 	return nil
 }
 
-// padPage pads frames, which are to be written at the offset at, with zeroes up to the end of their last page. It does so
-// only if they are the first to reach that page, and the page has old content, which the file has up to stale. The kernel
-// may have evicted that content by now, and a write to part of a page would wait until the page is read from the disk.
+// padPage returns frames, perhaps padded with zeroes up to the end of their last page. The frames are about to be
+// written at the offset at, into a reused log file that has old content up to the offset stale.
+//
+// The kernel may have evicted the old content from its cache. A write to only a part of such a page would wait until
+// the page is read from the disk, but a write of the whole page does not. So the frames are padded if they are the
+// first write to reach their last page, and that page is full of old content.
 func padPage(frames []byte, at, stale int64) []byte {
 	end := at + int64(len(frames))
 	pageStart := end / pageBytes * pageBytes
@@ -287,13 +296,17 @@ func padPage(frames []byte, at, stale int64) []byte {
 	return append(frames, make([]byte, pageEnd-end)...)
 }
 
-// add adds a request, which is in the log after the next write. committed is how far requests are safe.
+// add buffers a request, which the next call of write puts into the log. committed is the request number up to which
+// all requests are durable at the owner. The record stores that number in the field Answered, from which a restart
+// recovers it.
 func (l *frontLog) add(e events.Entry, committed uint64) {
 	e.Request = events.Request{Number: e.Request.Number, Answered: min(committed, e.Request.Number)}
 	l.pending = appendFrame(l.pending, l.head.Salt, frameRecord, func(b []byte) []byte { return events.AppendEntry(b, e) })
 	l.highest = max(l.highest, e.Request.Number)
 }
 
+// addOutcome buffers the versions that the owner has given to a request that was logged before the owner had it. The
+// record is an entry whose event is only a placeholder.
 func (l *frontLog) addOutcome(o clienttable.Outcome) {
 	e := events.Entry{Version: o.Version, Before: o.Before, Event: events.Flushed{}, Request: events.Request{Number: o.Number}}
 	l.pending = appendFrame(l.pending, l.head.Salt, frameOutcome, func(b []byte) []byte { return events.AppendEntry(b, e) })
@@ -303,8 +316,11 @@ func (l *frontLog) addState(s linkState) {
 	l.pending = appendFrame(l.pending, l.head.Salt, frameState, asJSON(s))
 }
 
-// write writes the added frames without a sync, so they survive a crash of the process. After an error they are
-// dropped. It switches files when the current one is full and the other's requests, up to committed, are safe.
+// write appends the buffered frames to the front log. It does not sync, so they survive a crash of the process but not
+// a power loss. If the write fails, the frames are dropped. s is the link's current state.
+//
+// The log has two files that are used alternately. When the current file is full, write switches to the other file, but
+// only if all requests in that file are durable at the owner. committed is the request number up to which that is so.
 func (l *frontLog) write(s *linkState, committed uint64) error {
 	if l.failing && len(l.pending) > 0 { // the dropped frames may have changed the state
 		l.addState(*s)
@@ -375,9 +391,11 @@ func (l *frontLog) allocateSpare() error {
 	return errors.Join(err, file.Close())
 }
 
-// writeSpare makes a state and the log's floor survive the death of the process.
+// writeSpare stores the link's state s in the spare file, a preallocated file that can be overwritten when the disk is
+// too full for the front log to grow. It also stores the log's floor, the request number up to which records may be
+// missing. Both then survive the death of the process.
 func (l *frontLog) writeSpare(s linkState) error {
-	s.Images = nil // only records need them, and the log has those of its records
+	s.Images = nil // only logged requests need these descriptions, and the log already has the ones that they need
 	record := spareRecord{Serial: l.spareSerial + 1, Floor: l.floor, Generation: l.head.Generation, End: l.end, State: s}
 	frame := appendFrame(nil, 0, frameState, asJSON(record))
 	if len(frame) > spareHalfBytes {
@@ -394,7 +412,8 @@ func (l *frontLog) writeSpare(s linkState) error {
 	return errors.Join(err, file.Close())
 }
 
-// readSpare returns the newer record of the spare file, or a zero one.
+// readSpare reads the spare file in dir, which stores a link's state while its front log cannot grow. Each half of the
+// file may have a record. readSpare returns the newer valid record, or a zero record if there is none.
 func readSpare(fsys vfs.FS, dir string) (newer spareRecord, err error) {
 	file, err := vfs.ReadWhole(fsys, filepath.Join(dir, spareFile))
 	if errors.Is(err, fs.ErrNotExist) { // a log of release 0.2.0

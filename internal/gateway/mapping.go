@@ -59,7 +59,8 @@ func (m *mapping) err() error {
 	return fault.New(deviceproto.Ended, "%s", m.Ended)
 }
 
-// watchesContent reports whether the image can change under the device without ending its hold.
+// watchesContent reports whether the gateway must watch the mapped image for writes of other clients. A read-only
+// device has no right to write that would keep them out. A shared image is expected to change, and a snapshot cannot.
 func (m *mapping) watchesContent() bool { return m.ReadOnly && !m.Shared && m.Image.Snapshot == 0 }
 
 // findMapping returns the mapping of the device with an id, or nil. It may have ended.
@@ -83,7 +84,8 @@ func (l *link) attachMapping(m *mapping, h *hold) {
 	l.users++
 }
 
-// restoreMappings holds the images that an earlier process had mapped. The recovery then confirms or fails those holds.
+// restoreMappings recreates the holds on the images that the gateway's previous process kept open for block devices and
+// tethered guests. When the link has reconnected, the owner's answer confirms or fails each of those holds.
 func (l *link) restoreMappings() {
 	// A mapping whose hold has failed is dropped. Another session may have opened its image since, and must not share
 	// the new hold with the mapping.
@@ -110,7 +112,8 @@ func (l *link) restoreMappings() {
 	l.expireTethers()
 }
 
-// endMapping makes a device fail from now on. The mapping keeps its hold until [link.releaseMappings].
+// endMapping ends a mapping, which keeps an image open for a block device or a tethered guest. The device's requests
+// fail from now on, for the reason why. The image stays open until [link.releaseMappings].
 func (l *link) endMapping(m *mapping, why string) {
 	if m.Ended != "" {
 		return
@@ -126,7 +129,8 @@ func (l *link) endMapping(m *mapping, why string) {
 	}
 }
 
-// failMapping is [link.endMapping] for a device that is still in use.
+// failMapping ends the mapping of a block device or a tethered guest that still uses its image, and logs the
+// consequence: the device returns errors from now on, or the guest will not be resumed.
 func (l *link) failMapping(m *mapping, why string) {
 	switch image := l.state.Directory.Join(m.Image.Name); {
 	case m.Ended != "":
@@ -138,7 +142,8 @@ func (l *link) failMapping(m *mapping, why string) {
 	l.endMapping(m, why)
 }
 
-// failMappings fails the mappings of a hold, or only those of writable devices.
+// failMappings ends the mappings that keep the image of h open for block devices and tethered guests, for the reason
+// why. With onlyWritable, it ends only the mappings of writable block devices.
 func (l *link) failMappings(h *hold, onlyWritable bool, why string) {
 	for _, m := range l.state.Mapped {
 		writableDevice := !m.ReadOnly && !m.isTether()
@@ -151,7 +156,9 @@ func (l *link) failMappings(h *hold, onlyWritable bool, why string) {
 
 const reasonChanged = "another client has changed the image since it was mapped"
 
-// followImage records the owner's description of a mapped image, or fails the mapping if its device cannot follow.
+// followImage updates the mapping of a block device or tethered guest from now, the owner's current description of the
+// image. The image may grow. The mapping fails if the image has shrunk, or if the mapping is read-only and the content
+// of an unshared image no longer has the version m.Base, which the device relies on.
 func (l *link) followImage(m *mapping, now clientproto.Opened) {
 	m.Shared = now.Shared
 	m.hold.shared = now.Shared
@@ -172,15 +179,19 @@ func (l *link) followImage(m *mapping, now clientproto.Opened) {
 	}
 }
 
-// adoptContent sets a mapping's base. That counts as seen, so that the link learns of a history which lacks it.
+// adoptContent records the exact version of the content that a mapped device relies on. The version also counts as a
+// position that the client has seen, so that the link notices if it reconnects to an owner whose history lacks that
+// version.
 func (l *link) adoptContent(m *mapping, version events.Position) {
 	m.Base = version
 	m.BaseIsBound = false
 	l.state.Seen = max(l.state.Seen, version)
 }
 
-// failLostBases fails the read-only mappings whose content the owner's history may lack. Their holds cannot tell: a
-// device still has in its cache what it has read through an earlier process.
+// failLostBases is called after a reconnect. It fails the read-only block devices and tethers that rely on content
+// which the new owner's history may lack. l.common is the last position that the owner certainly has, or zero if it has
+// everything. The holds' records of what was read are not enough here, because a device may still cache data that it
+// read through an earlier gateway process.
 func (l *link) failLostBases() {
 	for _, m := range l.state.Mapped {
 		if m.watchesContent() && l.common != 0 && m.Base > l.common {
@@ -189,7 +200,9 @@ func (l *link) failLostBases() {
 	}
 }
 
-// checkRead returns why a device must not see data of these versions, or nil. m may be nil.
+// checkRead returns an error if a block device must not get the data of a read, whose objects have the given versions.
+// m is the device's mapping, or nil for another session. If a read-only device reads a version that is newer than the
+// content it relies on, another client has changed the image, and the mapping fails.
 func (l *link) checkRead(m *mapping, versions []events.Position) error {
 	watched := m != nil && m.watchesContent()
 	if watched && len(versions) > 0 && slices.Max(versions) > m.Base {
@@ -198,8 +211,10 @@ func (l *link) checkRead(m *mapping, versions []events.Position) error {
 	return m.err()
 }
 
-// expireMappings ends the mappings whose helper has been away for the link's timeout, and releases those that have
-// ended. It counts only time in which a helper could have resumed.
+// expireMappings ends the mappings of block devices whose helper process has been disconnected for longer than the
+// link's timeout, and the tethers of guests that have died. A mapping that has ended is kept for helperAwayTimeout, so
+// that its helper can still learn the reason, and is then released. While no owner serves the directory, a helper could
+// not reconnect, so the timeouts start again.
 func (l *link) expireMappings(now time.Time) {
 	l.expireTethers()
 	for _, m := range l.state.Mapped {
@@ -216,9 +231,10 @@ func (l *link) expireMappings(now time.Time) {
 	l.releaseMappings(nil)
 }
 
-// releaseMappings forgets the mappings that are no longer needed, and ends or lowers their holds. It does nothing unless
-// the link is serving: a link that was restored does not know its next request's number before that. done, which may be
-// nil, is called when the owner has executed the last release, or at once.
+// releaseMappings deletes the ended mappings of block devices and tethers that are marked as unneeded, and releases
+// their images at the owner. It does that only while the link is serving, because a link that was restored from its
+// front log does not know its next request number before then. done, which may be nil, is called when the owner has
+// executed the last release, or at once if nothing is released.
 func (l *link) releaseMappings(done func(error)) {
 	for l.stage == serving && l.err == nil {
 		isUnneeded := func(m *mapping) bool { return m.unneeded }

@@ -103,6 +103,8 @@ type backlog struct {
 	wait, outage      time.Duration
 }
 
+// backlog measures the link's outstanding work for the metrics: how many requests wait and for how long, how many
+// acknowledged bytes the owner has not confirmed, and how long the current outage has lasted.
 func (l *link) backlog(now time.Time) backlog {
 	l.mu.Lock()
 	defer l.unlock()

@@ -23,7 +23,8 @@ func (h *hold) isKnownAs(name string) bool {
 	return h.Snapshot == 0 && (h.Name == name || slices.Contains(h.openedAs, name))
 }
 
-// warnOfNamesakes logs that sites have unrelated directories of a name, because another gateway may choose the other.
+// warnOfNamesakes logs a warning, once for each link, if the sites' answers in all show unrelated directories of the
+// same name. Another gateway may then choose a different directory than this one does.
 func (l *link) warnOfNamesakes(name events.DirectoryName, all []candidate) {
 	answered := slices.DeleteFunc(slices.Clone(all), func(c candidate) bool { return c.state.History == "" })
 	other := slices.IndexFunc(answered, func(c candidate) bool { return c.state.History != answered[0].state.History })
@@ -36,7 +37,9 @@ func (l *link) warnOfNamesakes(name events.DirectoryName, all []candidate) {
 	})
 }
 
-// openWanted opens the image of a new mapping, unless its name leads to another than the wanted one.
+// openWanted opens the image that a block device is to be mapped to. The request may also give the image's UUID, in
+// req.Wanted. openWanted then fails if the name leads to a different image, or if the link is attached to an unrelated
+// directory of the same name.
 func (d *Directory) openWanted(ctx context.Context, name events.ImageName, req deviceproto.Request) (*Image, error) {
 	l := d.link
 	l.mu.Lock()
@@ -61,9 +64,10 @@ func (d *Directory) openWanted(ctx context.Context, name events.ImageName, req d
 	return image, nil
 }
 
-// checkNoGuestExpectsAnother refuses a session if its name used to mean another image: one to which the session's process
-// is tethered, or one that is reserved for a guest that may be reconnecting. A refusal renews that reservation, so that
-// the guest cannot get through by trying for long enough.
+// checkNoGuestExpectsAnother refuses a new session if a guest may expect a different image under the name that the
+// session has opened, as after a rename. That is so if the session's process is tethered to a different image of that
+// name. It is also so if a different image of that name is reserved for a disconnected guest. A refusal restarts the
+// timeout of that reservation, so that the guest cannot get the wrong image by trying for long enough.
 func (i *Image) checkNoGuestExpectsAnother(name string) error {
 	l := i.link
 	l.mu.Lock()
@@ -93,7 +97,8 @@ func (i *Image) checkNoGuestExpectsAnother(name string) error {
 	return nil
 }
 
-// checkNameIsUnique refuses the freeze of an image if hooks, which get only its name, may find the user of another.
+// checkNameIsUnique returns an error if another open image is or was known by the name of h's image. The image must
+// then not be frozen: freeze hooks get only the name, so they might freeze the user of the other image.
 func (l *link) checkNameIsUnique(h *hold) error {
 	for _, other := range l.holds {
 		if other != h && other.isKnownAs(h.Name) {

@@ -71,8 +71,10 @@ func (p *path) channel() (c channel, err error) {
 // clustered reports whether the site has another node to try.
 func (p *path) clustered() bool { return detour.Possible(p.conn.Load()) }
 
-// search switches the path to another node, if a newer owner answers through that, or none through the present one. id
-// is the directory's last known id. It returns at once if a search is running.
+// search looks for a better node of the site through which to reach a directory's owner, and switches the link to that
+// node. A node is better if an owner answers through it, while only an older owner or no owner answers through the
+// present node. id is the directory's last known id. search returns at once if another search is running or has just
+// ended.
 func (p *path) search(ctx context.Context, name events.DirectoryName, id events.DirectoryID) {
 	if !p.searching.CompareAndSwap(false, true) {
 		return
@@ -109,8 +111,12 @@ func (p *path) search(ctx context.Context, name events.DirectoryName, id events.
 	probing.Wait()
 }
 
-// givesWay reports whether the present node is worse than that of other, where an owner with the given tag has answered.
-// A search asks this last, because an owner that has only just opened the directory answers through all nodes.
+// givesWay reports whether the link should switch from its present node to the node of the connection other, through
+// which an owner with the given tag has answered. It probes the present node, and returns true if no owner, or only an
+// owner with an older tag, answers there.
+//
+// The present node is probed after the other node. An owner that has only just opened the directory answers through all
+// nodes, so an earlier probe could make the present node look worse than it is.
 func (p *path) givesWay(ctx context.Context, other *nats.Conn, tag events.Tag, name events.DirectoryName, id events.DirectoryID) bool {
 	c, err := p.channel()
 	if err != nil {
@@ -121,7 +127,8 @@ func (p *path) givesWay(ctx context.Context, other *nats.Conn, tag events.Tag, n
 	probeTimedOut := fault.CodeOf(err) == fault.Timeout && !rpc.IsNoResponder(err)
 	switch {
 	case attached != 0 && probeTimedOut:
-		// On a slow link the probe queues after the guest's writes. A dead link ends the connection by its heartbeats.
+		// The link is still connected to the owner with the tag attached. On a slow network the probe may only be queued
+		// after the guest's writes, so a timeout is no reason to switch. Heartbeats detect a dead network.
 		return tag > attached
 	case err != nil:
 		return true
@@ -156,8 +163,10 @@ func (s *site) ownerThrough(ctx context.Context, nc *nats.Conn, name events.Dire
 	return reply.State.Seen.Tag(), err
 }
 
-// watchOwner searches for a better path whenever the link stalls or its owner fails a probe, until the connection to that
-// owner ends. An owner that is cut off from its cluster keeps the connection, and does not know that it was replaced.
+// watchOwner looks for another node of the site through which to reach the directory, whenever a request stalls or the
+// owner fails a periodic probe. It runs until ended is closed, which happens when the connection to the owner ends. The
+// watch is needed because an owner that is cut off from its cluster keeps the connection open, and does not know that
+// it was replaced.
 func (l *link) watchOwner(ctx context.Context, at route, ended <-chan struct{}) {
 	p := &l.paths[at.site]
 	if !p.clustered() {

@@ -9,7 +9,9 @@ import (
 	"tidemark/internal/proto/deviceproto"
 )
 
-// awaitedPeers answers [deviceproto.Peers]: it asks the owner of an image which peer sites it is still waiting for.
+// awaitedPeers answers [deviceproto.Peers]. After its site was down, a primary waits to hear from the peer sites that
+// may have taken the directory over meanwhile. awaitedPeers asks the owner of an image's directory which sites it is
+// still waiting for.
 func (c *Client) awaitedPeers(ctx context.Context, name events.ImageName) (*deviceproto.Awaited, error) {
 	d, err := c.Directory(ctx, name.DirectoryName)
 	if err != nil {

@@ -87,6 +87,7 @@ func (l *link) inFlightRequest(number uint64) *request {
 	return nil
 }
 
+// endOutage records that the link makes progress again. It logs the length of the outage if the outage was logged too.
 func (l *link) endOutage() {
 	if !l.outage.since.IsZero() && l.outage.why != nil {
 		pause := time.Since(l.outage.since).Round(time.Millisecond)
@@ -95,7 +96,9 @@ func (l *link) endOutage() {
 	l.outage = outage{}
 }
 
-// recordPosition records a request's position and which requests are now safe, and ends an outage or a pause.
+// recordPosition records the journal position at which the owner has logged a request. It advances l.committed, the
+// request number up to which all requests are durable at the owner, as far as d.Safe allows. The reply also shows that
+// the owner is reachable and has space, so it ends an outage, or a pause for lack of space.
 func (l *link) recordPosition(d clientproto.Done) {
 	l.endOutage()
 	l.state.Seen = max(l.state.Seen, d.Position)
@@ -107,8 +110,9 @@ func (l *link) recordPosition(d clientproto.Done) {
 	}
 }
 
-// finish handles the outcome of a request: it adds the request to the front log, and retires it. [link.commit] then
-// writes the log and answers the waiter.
+// finish completes a request that the owner has executed or refused. o is the owner's result, and position is where the
+// journal has the request. finish adds to the front log what a later replay of the request would need, and marks the
+// request as done. The request is acknowledged only afterwards, when [link.commit] has written the log.
 func (l *link) finish(r *request, o clienttable.Outcome, position events.Position) {
 	e := r.entry
 	if !o.Refused {
@@ -134,7 +138,8 @@ func (l *link) finish(r *request, o clienttable.Outcome, position events.Positio
 		l.log.add(e, l.committed)
 	}
 
-	// A new barrier other than a close ends an eviction at the owner, so forget one that a user has received.
+	// The owner ends this client's eviction at the first new operation or change of a hold, other than a close. So
+	// forget the eviction here too, if a user has been told of it.
 	if l.eviction.reported && !r.replay && r.isBarrier() && !r.endsHold() {
 		l.eviction = eviction{}
 	}
@@ -145,8 +150,10 @@ func (l *link) finish(r *request, o clienttable.Outcome, position events.Positio
 	l.finished = append(l.finished, r)
 }
 
-// handleRefused handles a request that the owner stored in a conflict image instead of executing it. For a replayed
-// request, the recovery result determines the consequences.
+// handleRefused handles a request that the owner has not executed, but has preserved in a conflict image. If the
+// request is a write that the client had already acknowledged, handleRefused records a loss. It also fails the hold on
+// the image. A request that is replayed from the front log has no hold; there the owner's answer to the recovery
+// decides which holds fail.
 func (l *link) handleRefused(r *request) {
 	const why = "a write was refused, and is kept in a conflict image"
 	image, _, _, changesData := events.Range(r.entry.Event)
@@ -179,9 +186,12 @@ func (l *link) commit() {
 	l.finished = l.finished[:0]
 }
 
-// commitUnlogged handles changes that could not be written to the front log: it acknowledges them only after a flush.
-// They cannot be replayed, so the spare file must record that they exist. Otherwise a restart and a fail-over would
-// lose them silently.
+// commitUnlogged handles changes that the owner has executed, but that could not be written to the front log. The
+// client could not replay them, so each is acknowledged only after a flush has made it durable at the owner.
+//
+// The spare file, which works on a full disk, must record that these changes exist. Otherwise a restart followed by a
+// fail-over would lose them silently. If the spare file cannot be written either, a gateway fails the writes of a guest
+// that is its image's only writer.
 func (l *link) commitUnlogged(requests []*request) {
 	for _, r := range requests {
 		if !r.cached && !r.replay {
@@ -201,8 +211,10 @@ func (l *link) commitUnlogged(requests []*request) {
 	}
 }
 
-// handleFailed handles the failure of a request. A returned error ends the connection, so that the request is resent. A
-// write that was acknowledged here is never dropped, whatever the error.
+// handleFailed handles the owner's report f that a request has failed. err is the error from decoding that report.
+// Normally the request's caller gets the failure, and handleFailed returns nil. If handleFailed returns an error, the
+// connection ends, and the request is sent again on the next connection. That happens for a transient failure, and for
+// every request that the client has already acknowledged, because such a request must never be dropped.
 func (l *link) handleFailed(f clientproto.Failed, err error) error {
 	r := l.inFlightRequest(f.Number)
 	switch {
@@ -227,7 +239,9 @@ func (l *link) handleFailed(f clientproto.Failed, err error) error {
 	return nil
 }
 
-// handleAnswer completes a call. A returned error ends the connection, so that the call is repeated.
+// handleAnswer completes the call, such as a read or a flush, that the owner has answered with a. err is the error from
+// decoding the answer. If handleAnswer returns an error, the connection ends, and the call is repeated on the next
+// connection.
 func (l *link) handleAnswer(a clientproto.Answer, err error) error {
 	i := slices.IndexFunc(l.calls.all, func(c *call) bool { return c.ID == a.ID })
 	if err != nil || i < 0 || a.ID == 0 {
@@ -253,8 +267,9 @@ func (l *link) handleAnswer(a clientproto.Answer, err error) error {
 	return nil
 }
 
-// recordRead records the versions of the objects that were read. It fails the hold if they show that another client has
-// written since the right to write was handed over.
+// recordRead records the versions of the consecutive objects that a read from offset has touched, so that a recovery
+// can tell whether the client has read data that a fail-over lost. If this client has handed over its right to write, a
+// version after the hand-over shows that another client has written, and recordRead fails the hold.
 func (l *link) recordRead(h *hold, offset uint64, versions []events.Position) {
 	first := offset / h.ObjectSize
 	for i, version := range versions {
@@ -269,7 +284,9 @@ func (l *link) recordRead(h *hold, offset uint64, versions []events.Position) {
 	}
 }
 
-// applyRecovery applies the owner's recovery result to the given holds, fails those that it lacks, and starts serving.
+// applyRecovery applies the owner's answer to the call Recovered, which ends each reconnect, and lets the link serve
+// again. holds are the open images that the call has listed. A hold that the owner still has is confirmed, and any
+// other hold fails. If the owner has evicted the client, result.Reason says why.
 func (l *link) applyRecovery(holds []*hold, result clientproto.RecoveryResult) {
 	keepEviction := result.Reason == "" && l.eviction.unreported() // until a user has received it
 	if result.Reason != l.eviction.reason && !keepEviction {
@@ -297,8 +314,10 @@ func (l *link) applyRecovery(holds []*hold, result clientproto.RecoveryResult) {
 	l.common = 0
 }
 
-// failHold makes every further use of a hold fail, and records a loss if the image has sessions. Queued requests are
-// still sent, so that the owner refuses and preserves them.
+// failHold makes every further use of an open image fail, for the reason why, until the image is reopened. If a session
+// or a tethered guest uses the image, a gateway also records a loss, so that a guest gets an error even if it
+// reconnects. Queued requests are still sent, so that the owner refuses them and preserves their data in a conflict
+// image.
 func (l *link) failHold(h *hold, why string) {
 	if h.err != nil {
 		return
@@ -306,7 +325,8 @@ func (l *link) failHold(h *hold, why string) {
 	h.err = fault.New(fault.VersionMismatch, "image %s must be reopened: %s", l.state.Directory.Join(h.Name), why)
 	l.logger.Error("an image is in error", "error", h.err)
 
-	// A reservation alone is no loss: its guest may be gone for good. A device remembers its failure itself.
+	// An image that is only reserved for a disconnected guest gets no loss, because that guest may be gone for good.
+	// A block device needs no loss either, because it remembers its failure itself.
 	tethered := l.findTether(func(m *mapping) bool { return m.hold == h }) != nil
 	sessions := h.refs - h.mappings
 	if l.isReserved(h) {

@@ -11,9 +11,10 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// keepReporting keeps an owner informed of the other sites that the client cannot use, and of its losses, until the
-// connection to it ends. The owner shows them in its status: such a site is otherwise noticed only at a fail-over, and
-// a loss only by a guest.
+// keepReporting tells the directory's owner which other sites the client cannot connect to, and which images have lost
+// acknowledged writes. It sends a new report at each change, until ended is closed with the connection to that owner.
+// The owner shows the reports in its status. Otherwise an unusable site would be noticed only at a fail-over, and a
+// loss only by a guest.
 func (l *link) keepReporting(ctx context.Context, at route, ended <-chan struct{}) {
 	var reported api.SiteReport // a new connection begins with an empty one
 	oneSite := len(l.sites) == 1
@@ -46,7 +47,8 @@ func (l *link) keepReporting(ctx context.Context, at route, ended <-chan struct{
 	}
 }
 
-// watchLosses returns the losses of the link's directory, and a channel that is closed when they may have changed.
+// watchLosses returns the images of the link's directory that have lost acknowledged writes, and a channel that is
+// closed when that list may have changed. Both are nil unless the client is a gateway.
 func (l *link) watchLosses() (all []api.ReportedLoss, changed <-chan struct{}) {
 	if l.losses == nil {
 		return nil, nil

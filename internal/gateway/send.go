@@ -27,7 +27,8 @@ const (
 	noSpaceDelay = time.Second
 )
 
-// pendingBytesMax returns the constant of that name, or each link's part of the budget if that is less.
+// pendingBytesMax returns how many bytes of acknowledged writes one link may have that the owner has not confirmed.
+// That is a fixed limit or, if it is less, an equal share of the client's memory budget for such writes.
 func (e *clientEnv) pendingBytesMax() int {
 	if e.budget.Cached == 0 {
 		return pendingBytesMax
@@ -39,7 +40,8 @@ func (e *clientEnv) pendingBytesMax() int {
 // buffers pools the data buffers of writes, indexed by the log2 of their size.
 var buffers [bits.UintSize]sync.Pool //nolint:gochecknoglobals // a pool shared by all clients
 
-// keepData gives a request a copy of its data.
+// keepData copies the data of a write into a pooled buffer, and returns the copy. The request owns the buffer until
+// [request.dropData].
 func (r *request) keepData(p []byte) []byte {
 	class := bits.Len(uint(len(p) - 1))
 	r.buffer, _ = buffers[class].Get().(*[]byte)
@@ -50,8 +52,8 @@ func (r *request) keepData(p []byte) []byte {
 	return (*r.buffer)[:n]
 }
 
-// dropData returns a request's buffer to the pool. It replaces the event, which points into that buffer, by one that
-// still counts as a change of data.
+// dropData returns the buffer of a write's data to the pool. The request's event points into that buffer, so it is
+// replaced by an empty discard. That placeholder keeps [request.isBarrier] false, as it was for the write.
 func (r *request) dropData() {
 	if r.buffer != nil {
 		class := bits.Len(uint(len(*r.buffer) - 1))
@@ -69,8 +71,10 @@ func (l *link) enqueue(r *request) {
 	l.weigh(r)
 }
 
-// weigh sets a request's bytes, for flow control, or counts it as a barrier. A change without data is weighed by the
-// objects that it may touch, because their versions must fit into the reply to an attach.
+// weigh sets the bytes with which a queued request counts for flow control. A write counts with its length. A zeroing
+// or discard carries no data, but counts by the number of objects that it may touch, because the versions of those
+// objects must fit into the owner's reply to an attach. Any other request is a barrier, which is sent alone, and is
+// only counted.
 func (l *link) weigh(r *request) {
 	const objectMin, objectWeight = 4 << 10, 256 // bytes
 	_, _, length, changes := events.Range(r.entry.Event)
@@ -111,13 +115,15 @@ func (l *link) write(r *request) {
 	}
 }
 
-// pump sends all requests and calls that can be sent, answers a completed recall, and advances the stage.
+// pump makes all the progress that the link can make without waiting. It sends the requests and calls that are ready,
+// and moves the link to its next stage if the current stage is complete. If the owner has recalled the leases, pump
+// returns them once the owner has all acknowledged writes.
 func (l *link) pump() {
 	if l.conn == nil {
 		return
 	}
 	alone := l.inFlight.count == 0 && l.calls.inFlight == 0
-	l.cache.lingering = load{}
+	l.cache.lingering = load{} // the writes that were gathering into a batch are due now
 	l.cacheWaiting(crowdedDelay)
 	l.sendRequests()
 	if recall := l.cache.recall; recall != nil && l.cache.pending.count == 0 {
@@ -130,8 +136,9 @@ func (l *link) pump() {
 	l.conn.Flush(alone)
 }
 
-// checkDelivered reports a cached write that the owner lacks although the leases are being returned. The snapshot or
-// demotion that waits for them would miss it.
+// checkDelivered is called just before the link returns its leases. It logs a broken invariant if the owner still lacks
+// a write that was acknowledged under a lease. The snapshot or demotion that waits for the leases would miss that
+// write.
 func (l *link) checkDelivered() {
 	if i := slices.IndexFunc(l.requests, func(r *request) bool { return r.cached && !r.retired }); i >= 0 {
 		l.logBroken("a lease is returned before a cached write is delivered", l.requests[i])
@@ -143,7 +150,9 @@ func (l *link) logBroken(what string, r *request) {
 	l.logger.Error("broken invariant", "what", what, "directory", l.state.Directory.String(), "request", r.number())
 }
 
-// sendRequests sends queued requests in order, until the stage, a barrier, flow control or a pause stops it.
+// sendRequests sends the queued requests to the owner in order, and stops at the first request that must wait. A replay
+// is an acknowledged request that was read back from the front log. A barrier is a request that changes no data, such
+// as a snapshot or an open.
 func (l *link) sendRequests() {
 	for l.dropRetired(); l.sent < len(l.requests); l.dropRetired() {
 		r := l.requests[l.sent]
@@ -160,7 +169,7 @@ func (l *link) sendRequests() {
 			return
 		case l.inFlight.count >= clienttable.OutcomesMax, l.inFlight.bytes >= memory.Cap(inFlightBytesMax, l.budget.InFlight):
 			return
-		case !r.replay && l.cache.paused():
+		case !r.replay && l.cache.paused(): // the owner has recently run out of space
 			l.cache.timer.Reset(time.Until(l.cache.pausedUntil))
 			return
 		case !r.replay && l.calls.mustGoFirst(l.requests[0].number()):
@@ -187,8 +196,8 @@ func (l *link) sendRequests() {
 
 func (c *cache) paused() bool { return !c.pausedUntil.IsZero() && time.Now().Before(c.pausedUntil) }
 
-// retire marks a request as done, removes it from all counts, and frees its data. dropRetired later takes it out of the
-// queue.
+// retire marks a request as done, removes it from the link's counts of outstanding work, and frees its data.
+// [link.dropRetired] later takes the request out of the queue.
 func (l *link) retire(r *request) {
 	if r.inFlight {
 		l.inFlight.add(r, -1)
@@ -248,7 +257,9 @@ func (l *link) sendCalls() {
 	}
 }
 
-// advance moves to the next stage when the current one is complete.
+// advance moves the link to its next stage if the current stage is complete. After a reconnect, when all logged
+// requests have been replayed, the link asks the owner to confirm the open images. A serving link that has nothing to
+// do and no users begins to leave the directory.
 func (l *link) advance() {
 	replaysDone := len(l.requests) == 0 || !l.requests[0].replay
 	idle := len(l.requests) == 0 && len(l.calls.all) == 0
@@ -264,8 +275,9 @@ func (l *link) advance() {
 	}
 }
 
-// beginLeaving deletes the front log of an idle link without users, and queues the call Leave. If it cannot store the
-// positions of the link's writes first, it does neither, and a timer tries again.
+// beginLeaving begins to detach an idle link without users from its directory. It stores the positions of the link's
+// last writes, deletes the front log, and queues the call Leave, which lets the owner forget the client. If the
+// positions cannot be stored, the link stays as it is, and a timer tries again.
 func (l *link) beginLeaving() {
 	if l.storeEnd() != nil && len(l.state.Written) > 0 { // until then the log is the only record of those writes
 		l.cache.timer.Reset(noSpaceDelay)
@@ -289,8 +301,9 @@ func (l *link) beginLeaving() {
 // seenMax bounds the objects listed in one recovery call. With more, the client is assumed to have read lost data.
 const seenMax = 50_000
 
-// queueRecovered queues the call that ends the replay. It lists the client's holds, and the objects read that may have
-// been lost.
+// queueRecovered queues the call Recovered, which tells the owner that the client has replayed its requests after a
+// reconnect. The call lists the images that the client still has open. It also lists the objects that the client has
+// read at versions which a fail-over may have lost. The owner's answer says which images the client may keep.
 func (l *link) queueRecovered() {
 	holds := l.granted()
 	if renumber := l.state.closeAliases(l.next - 1); renumber != nil {
@@ -301,10 +314,10 @@ func (l *link) queueRecovered() {
 	for _, h := range holds {
 		recovery.Open = append(recovery.Open, h.Subject)
 		for object, version := range h.seen {
-			if l.common == 0 || version <= l.common { // the owner's history has it
+			if l.common == 0 || version <= l.common { // the owner has all versions up to common; zero means all versions
 				continue
 			}
-			if len(recovery.Read) >= seenMax { // name a version that no history has
+			if len(recovery.Read) >= seenMax { // too many to list: name an impossible version, which counts as lost
 				recovery.Read = append(recovery.Read, clientproto.Seen{Image: h.Image, Version: ongoing})
 				break
 			}
@@ -344,7 +357,10 @@ func (l *link) granted() (all []*hold) {
 	return all
 }
 
-// renumber changes the image ids of all holds and their parked writes, and drops the leases.
+// renumber gives the open images, and the writes that wait for the right to write them, the ids that the function
+// renumber returns. An image gets a new id if its creation is replayed and the old id is taken by then. granted lists
+// further holds to change, which perhaps only a queued request still refers to. The link's leases are dropped, because
+// they name the old ids.
 func (l *link) renumber(granted []*hold, renumber func(events.ImageID) events.ImageID) {
 	all := l.holds
 	l.holds = map[clienttable.Subject]*hold{}
@@ -367,8 +383,9 @@ func (l *link) renumber(granted []*hold, renumber func(events.ImageID) events.Im
 	l.save()
 }
 
-// overlapping returns the number of the last cached write to a range that the owner has not acknowledged, or zero. A
-// read waits for that write, which costs a round trip but spares the cache an index.
+// overlapping returns the request number of the last write to a range of h's image that the client has acknowledged but
+// the owner has not, or zero if there is none. A read of that range waits until the owner has that write. This costs a
+// round trip, but the cached writes then need no index from which to serve reads.
 func (l *link) overlapping(h *hold, off, length uint64) uint64 {
 	if l.cache.pending.count == 0 {
 		return 0

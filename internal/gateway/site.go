@@ -44,8 +44,9 @@ func (s *site) resolve(ctx context.Context, nc *nats.Conn, name events.Directory
 	return d.ID, err
 }
 
-// callOwner runs call with the route to a directory's owner, and updates id. It queries policy,
-// which may itself be down, only if the directory is not at that id.
+// callOwner runs call with the address of a directory's owner. *id is the directory's last known id at the site, or
+// empty. If no owner responds at that id, callOwner asks the policy service for the current id, stores it in *id, and
+// runs call with that. Policy is asked only then, because it may itself be down.
 func (s *site) callOwner(
 	ctx context.Context, nc *nats.Conn, name events.DirectoryName, id *events.DirectoryID, call func(owner api.Target) error,
 ) (err error) {
@@ -63,7 +64,8 @@ func (s *site) callOwner(
 	return err
 }
 
-// images lists the images of those primaries of the site that reply.
+// images returns the full names of the images in the directories that are primary at the site. A directory whose owner
+// does not reply is left out.
 func (s *site) images(ctx context.Context) (names []string, err error) {
 	nc, err := s.connection()
 	if err != nil {
@@ -114,7 +116,9 @@ type candidate struct {
 	undisputed bool
 }
 
-// supersedes reports whether the candidate was promoted over the primary that other came from.
+// supersedes reports whether the candidate site's primary was promoted over another primary, whose state is other. That
+// is so if both have the same history, the candidate's promotion is later, and the candidate's past includes the other
+// primary's promotion.
 func (c candidate) supersedes(other api.AttachState) bool {
 	if c.state.History != other.History || c.state.Promotion <= other.Promotion {
 		return false
@@ -123,7 +127,9 @@ func (c candidate) supersedes(other api.AttachState) bool {
 	return len(c.promotions) == 0 || other.Promotion < c.promotions[0] || slices.Contains(c.promotions, other.Promotion)
 }
 
-// beats reports whether the candidate may be served although another one is primary too.
+// beats reports whether the client may serve the directory from the candidate site, although the site other is primary
+// too. Of two unrelated directories, the client may serve only the one that it has served before. Within one history,
+// the candidate must stem from the same promotion as other, or have been promoted over other.
 func (c candidate) beats(other candidate) bool {
 	if c.state.History != other.state.History {
 		return c.served && !other.served
@@ -131,8 +137,10 @@ func (c candidate) beats(other candidate) bool {
 	return c.state.Promotion == other.state.Promotion || c.supersedes(other.state)
 }
 
-// elect sets err on every primary that the winner supersedes. It fails if there are several primaries and none beats
-// all others.
+// elect decides which site a client uses if a directory is primary at several. all has each site's answer to a probe; a
+// nil err means that the site is primary. The winner is a primary that may be served despite each of the others, for
+// example because it was promoted over them. elect sets err on the primaries that lose. It returns a split brain if
+// there is no winner.
 func elect(all []candidate, name events.DirectoryName) error {
 	primaries := slices.DeleteFunc(slices.Clone(all), func(c candidate) bool { return c.err != nil })
 	if len(primaries) < 2 {
@@ -162,8 +170,9 @@ func elect(all []candidate, name events.DirectoryName) error {
 	return nil
 }
 
-// lonePrimary returns the site whose primary refuses the client's history, if each other site has answered that it is
-// not primary, and one of them has a copy. Otherwise it returns -1.
+// lonePrimary returns the index of a site that has the directory's only primary, but has refused the client with a
+// split brain. all has each site's answer. Every other site must have answered that it has a replica or no such
+// directory, and at least one must have a replica. Otherwise lonePrimary returns -1.
 func lonePrimary(all []candidate) int {
 	codes := lists.Map(all, func(c candidate) fault.Code { return fault.CodeOf(c.err) })
 	if !slices.Contains(codes, fault.NotPrimary) { // no other site has a copy
@@ -178,7 +187,9 @@ func lonePrimary(all []candidate) int {
 	return primary
 }
 
-// isDiscarded reports whether the sites, which have all refused the link, have given up its history, as by a resync.
+// isDiscarded reports whether every site has given up the history that the link has served, as happens in a resync.
+// refusals has the error with which each site has refused the link. The history is given up if the only primary has
+// another history, and confirms that the other sites follow it.
 func (l *link) isDiscarded(ctx context.Context, name events.DirectoryName, refusals []candidate) bool {
 	site := lonePrimary(refusals)
 	if site < 0 {
@@ -188,8 +199,11 @@ func (l *link) isDiscarded(ctx context.Context, name events.DirectoryName, refus
 	return err == nil && reply.Undisputed
 }
 
-// choose returns a candidate for each site; a link that has not attached yet may use those whose err is nil. It skips
-// the probing if there is only one site, whose owner can do the validation.
+// choose decides at which sites a new link may attach to its directory. It returns one candidate for each site, whose
+// err is nil if the site may be used. To decide, it probes all sites, and compares their histories with each other and
+// with those that the client has served before. hasLog says that the link has a front log, whose state is in req.
+//
+// If there is only one site, and its owner can make all necessary checks during the attach, choose skips the probes.
 func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.AttachRequest, hasLog bool) ([]candidate, error) {
 	served, err := l.readHistories(name)
 	if err != nil {
@@ -220,8 +234,9 @@ func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.At
 	return all, elect(all, name)
 }
 
-// probeAll probes all sites at once. Once one is primary, it retries the sites that are not ready for up to
-// otherSitesTimeout, because they may be primary too.
+// probeAll calls probe for all sites at once, and returns the result for each site. If one site is primary, the sites
+// that gave no definite answer may be primary too. So probeAll then keeps probing those sites, for up to
+// otherSitesTimeout.
 func (l *link) probeAll(ctx context.Context, probe func(ctx context.Context, site int) candidate) []candidate {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -253,7 +268,9 @@ func (l *link) probeAll(ctx context.Context, probe func(ctx context.Context, sit
 	}
 }
 
-// probe fetches a site's history, and checks whether it continues the one that the client has served.
+// probe asks a site whether a directory is primary there, and with which history. served has the client's last state in
+// each history that it has served under that name. The result's err is nil if the client may use the site. A site that
+// lacks what the client has served is refused, unless it was promoted over the primary that the client used.
 func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, req api.AttachRequest, served histories) candidate {
 	at := route{site: site}
 	query := func(s api.AttachState) (api.AttachReply, error) {
@@ -286,7 +303,7 @@ func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, r
 		c.err = fault.New(fault.SplitBrain, "%s at %s is older than what this client has served (position %v), "+
 			"as after a fail-over or a restored backup; to serve it anyway, run `%s`",
 			name, c.url, last.Seen, l.forgetCommand(name))
-		if undisputed {
+		if undisputed { // all peers follow this primary, so the caller may accept it despite the error
 			c.lastCommon, err = findLastCommon(last, query)
 			c.undisputed = err == nil
 		}
@@ -296,8 +313,10 @@ func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, r
 	return c
 }
 
-// findLastCommon finds the newest written position that a site has, for a site that cannot determine where its history
-// diverged from the client's.
+// findLastCommon returns a position up to which a site has the client's writes, for a site that cannot tell where its
+// history has diverged from the client's. last has the position of the client's last write to each image.
+// findLastCommon presents these positions to the site with query, newest first, until the site accepts one. The result
+// is at least 1, which is before all entries, because the caller takes zero to mean that nothing is missing.
 func findLastCommon(last history, query func(api.AttachState) (api.AttachReply, error)) (events.Position, error) {
 	written := slices.Sorted(maps.Values(last.Written))
 	for _, position := range slices.Backward(written) {

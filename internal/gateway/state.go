@@ -56,9 +56,11 @@ type alias struct {
 	Last  uint64         `json:"last"` // [ongoing] until the recovery has ended
 }
 
+// ongoing is higher than every request number and position. It stands for "no upper limit".
 const ongoing = math.MaxUint64
 
-// resolve returns the image that a request refers to.
+// resolve returns the id that the owner has for an image which the request with the given number calls named. The two
+// ids differ only if the image's creation was replayed and got another id, which an alias records.
 func (s *linkState) resolve(named events.ImageID, number uint64) events.ImageID {
 	for _, a := range slices.Backward(s.Aliases) {
 		if a.From == named && a.First <= number && number <= a.Last {
@@ -68,7 +70,8 @@ func (s *linkState) resolve(named events.ImageID, number uint64) events.ImageID 
 	return named
 }
 
-// translate returns a request with its aliases resolved, for the owner.
+// translate returns a request with the image ids that the owner uses. They differ from the logged ids if an image's
+// creation was replayed after a fail-over and got another id.
 func (s *linkState) translate(e events.Entry) events.Entry {
 	if len(s.Aliases) == 0 {
 		return e
@@ -82,27 +85,31 @@ func (s *linkState) translate(e events.Entry) events.Entry {
 	return e
 }
 
-// recordCreated records which image a replayed creation has made. It reports whether the aliases changed.
+// recordCreated records the id that an image has got when its creation was replayed. number is the number of the
+// creating request, named is the id in that request, and made is the id that the owner has now assigned. If the id has
+// changed, recordCreated stores an alias, which redirects the following requests to the new id, and returns true.
 func (s *linkState) recordCreated(named, made events.ImageID, number uint64) bool {
 	was := s.resolve(named, number)
 	if was == made {
 		return false
 	}
 	first := number
-	for i, a := range s.Aliases { // it was replayed before, and lost again
+	for i, a := range s.Aliases { // an alias exists already if this creation was replayed before, and lost again
 		if a.By == number {
 			s.Aliases[i].To = made
 			first = a.Last + 1
 		}
 	}
-	if first != 0 { // zero is ongoing+1: the earlier alias covers all later requests already
+	if first != 0 { // first has overflowed to zero if the earlier alias is open-ended, and so covers all later requests
 		s.Aliases = append(s.Aliases, alias{From: was, To: made, By: number, First: first, Last: ongoing})
 	}
 	return true
 }
 
-// closeAliases ends the aliases of a recovery at the request number last, and renumbers Images. It returns the mapping
-// of image ids for later requests, or nil if no id changes.
+// closeAliases is called at the end of a replay. An alias redirects requests from an image's old id to the id that its
+// replayed creation has got. closeAliases limits the open-ended aliases to the requests up to the number last, because
+// later requests will name the new ids directly. It also puts the new ids into s.Images. It returns a function that
+// converts an old id to the new id, or nil if no id has changed.
 func (s *linkState) closeAliases(last uint64) func(events.ImageID) events.ImageID {
 	before := linkState{Aliases: slices.Clone(s.Aliases)}
 	if !slices.ContainsFunc(s.Aliases, func(a alias) bool { return a.Last == ongoing }) {
@@ -118,9 +125,11 @@ func (s *linkState) closeAliases(last uint64) func(events.ImageID) events.ImageI
 	return renumber
 }
 
-// addImage records an image that is about to be written to.
+// addImage records the description of an image that is about to be written to. The client presents these descriptions
+// when it attaches, so that the owner can preserve refused writes even if the image was removed. Only the most recent
+// descriptions are kept.
 func (s *linkState) addImage(d clientproto.Description) {
-	const imagesMax = 1024 // the owner has the others, unless they were removed
+	const imagesMax = 1024 // the owner can describe the older images itself, unless they were removed
 	s.Images = slices.DeleteFunc(s.Images, func(other clientproto.Description) bool { return other.Subject == d.Subject })
 	excess := max(0, len(s.Images)+1-imagesMax)
 	s.Images = append(s.Images[excess:], d)
@@ -161,7 +170,9 @@ func (env *clientEnv) readHistories(name events.DirectoryName) (histories, error
 	return all, err
 }
 
-// storeEnd durably stores a link's last positions, before its front log is deleted.
+// storeEnd durably stores the newest position that the link has seen, and the position of its last write to each image,
+// before the front log is deleted. A later link uses them to detect that a primary lacks those writes. Nothing is
+// stored for the temporary directory of a fail-over drill.
 func (l *link) storeEnd() error {
 	if l.state.Drill {
 		return nil
@@ -174,8 +185,9 @@ func (l *link) storeEnd() error {
 	})
 }
 
-// storeHistory durably stores s in the directory's histories, unless nothing has changed. update may change the written
-// positions first.
+// storeHistory durably records s as the client's last state in one history of a directory, unless nothing has changed.
+// The record also has the position of the client's last write to each image. storeHistory first calls update, which may
+// change those positions.
 func (env *clientEnv) storeHistory(name events.DirectoryName, s api.AttachState, update func(positions) error) error {
 	all, err := env.readHistories(name)
 	if err != nil {
@@ -208,8 +220,9 @@ func (env *clientEnv) storeHistory(name events.DirectoryName, s api.AttachState,
 	return nil
 }
 
-// Forget allows the client with a data folder to serve any history of a directory again. An existing front log belongs
-// to the forgotten history and is moved away, which requires the client to be stopped.
+// Forget deletes a client's record of which history it has served for a directory, so that the client accepts any
+// primary of that name again. data is the client's data folder. If the directory still has a front log, that log
+// belongs to the forgotten history and is moved to the folder "refused". In that case the client must be stopped.
 func Forget(data string, name events.DirectoryName, log *slog.Logger) error {
 	c := &clientEnv{fs: vfs.OS(), data: data, logger: log}
 	if _, err := os.Stat(filepath.Join(data, lockFile)); errors.Is(err, fs.ErrNotExist) {

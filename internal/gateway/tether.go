@@ -66,8 +66,8 @@ func (c *Client) tether(ctx context.Context, name events.ImageName, req devicepr
 	if req.Process <= 0 || name.Snapshot != "" {
 		return fault.New(fault.Usage, "a tether needs a process and an image")
 	}
-	// Refuse without opening the image if the process has no session to prove its use of it. Each open adds to the
-	// journal, and a watcher keeps asking.
+	// The process needs an open session as proof that it uses the image, unless req.Found offers another proof. Without
+	// either, refuse before opening the image: each open adds to the journal, and the caller keeps asking.
 	l, err := c.mappedLink(name.DirectoryName)
 	if req.Found == "" && (err != nil || !l.hasSession(req.Process, name.Image)) {
 		return errNotTethered
@@ -91,8 +91,10 @@ func (c *Client) tether(ctx context.Context, name events.ImageName, req devicepr
 	return d.link.beginTether(image.hold, opened, req)
 }
 
-// beginTether records a tether on an open image, unless the process has one already. It needs proof that the image is as
-// the process has left it: a session of the process, or what [link.inheritsTether] accepts.
+// beginTether records a tether, which keeps an image open for a guest's process, unless the process has one already.
+// opened is the owner's current description of the image. beginTether needs proof that the image is as the process has
+// left it. Normally the proof is a session that the process has open. For a guest that started under an older gateway,
+// [link.inheritsTether] decides.
 func (l *link) beginTether(h *hold, opened clientproto.Opened, req deviceproto.Request) error {
 	l.mu.Lock()
 	defer l.unlock()
@@ -130,7 +132,8 @@ func (l *link) beginTether(h *hold, opened clientproto.Opened, req deviceproto.R
 	return nil
 }
 
-// withTether calls f, under the link's lock, with a tether on an image.
+// withTether calls f, under the link's lock, with a tether on the named image that satisfies match. It returns
+// errNotTethered if there is no such tether.
 func (c *Client) withTether(name events.ImageName, match func(*mapping) bool, f func(*link, *mapping)) error {
 	l, err := c.mappedLink(name.DirectoryName)
 	if errors.Is(err, errNotMapped) {
@@ -148,8 +151,9 @@ func (c *Client) withTether(name events.ImageName, match func(*mapping) bool, f 
 	return nil
 }
 
-// admitDestinations answers [deviceproto.Arrive]: the processes that have the image open now may write to it despite the
-// tether. In a migration the destination writes before the source has ended. Until then the tether stays, because the
+// admitDestinations answers [deviceproto.Arrive], which announces a live migration of the guest with the tether m. It
+// allows the processes that have the image open now to write to it despite the tether, because the migration's
+// destination writes before the source process has ended. The tether stays until the destination writes, because the
 // migration may fail.
 func (l *link) admitDestinations(m *mapping) {
 	m.Destinations = lists.Map(m.hold.local, func(i *Image) int { return i.process })
@@ -157,8 +161,9 @@ func (l *link) admitDestinations(m *mapping) {
 	l.commit()
 }
 
-// vouch answers [deviceproto.Vouch]: it succeeds if the image is as a tethered process has left it. With process zero it
-// only checks that an owner answers. It opens nothing, so it neither ends a loss nor adds to the journal.
+// vouch answers [deviceproto.Vouch]: it succeeds if the image is as the guest's process has left it, which requires
+// that process to have a tether. If process is zero, vouch only checks that an owner answers. It does not open the
+// image, so it adds nothing to the journal, and cannot end the error state of an image that has lost writes.
 func (c *Client) vouch(ctx context.Context, name events.ImageName, process int) (reply deviceproto.Reply, _ error) {
 	l, err := c.mappedLink(name.DirectoryName)
 	if errors.Is(err, errNotMapped) {
@@ -172,6 +177,7 @@ func (c *Client) vouch(ctx context.Context, name events.ImageName, process int) 
 
 	l.mu.Lock()
 	m := l.findTether(func(m *mapping) bool { return m.Process == process && m.Image.Name == name.Image })
+	// This text changes when the gateway restarts, and when a request fails for lack of space or time.
 	reply.Setbacks = fmt.Sprint(l.hello.Incarnation, " ", l.setbacks)
 	reply.Detached = m != nil && m.hold.sessionOf(process) == nil
 	l.unlock()
@@ -186,7 +192,10 @@ func (c *Client) vouch(ctx context.Context, name events.ImageName, process int) 
 	return reply, l.verifyTether(ctx, m, named)
 }
 
-// verifyTether has the owner confirm a tether's hold. It compares the content unless the right to write has kept others out.
+// verifyTether asks the owner whether the image of the tether m is still as the guest has left it, and returns an error
+// if it is not. named describes the image that has the tether's name now. If the tether has had the right to write
+// throughout, no other client can have written, and the owner only confirms that the image is still held. Otherwise the
+// version of the content is compared too.
 func (l *link) verifyTether(ctx context.Context, m *mapping, named clientproto.Description) error {
 	h := m.hold
 	l.mu.Lock()
@@ -213,7 +222,10 @@ func (l *link) verifyTether(ctx context.Context, m *mapping, named clientproto.D
 	return m.err()
 }
 
-// checkNoOtherWriter refuses a session's change if a device or another guest of this gateway writes to the image.
+// checkNoOtherWriter returns an error if this session must not write, because a block device or another running guest
+// of this gateway writes to the same image. The owner cannot check that, because all sessions of a gateway share one
+// right to write. A shared image allows several writers, and a device's own session was checked when the device was
+// mapped.
 func (i *Image) checkNoOtherWriter() error {
 	if i.hold.shared || i.mapping != nil {
 		return nil
@@ -240,8 +252,9 @@ func (m *mapping) errTethered(name string) error {
 	return fault.New(fault.Busy, "image %s is a disk of the guest with process %d at this gateway: shut that down first", name, m.Process)
 }
 
-// uncomparedTether returns the tether whose first write is r, if another client may have changed the image before. Otherwise
-// it returns nil.
+// uncomparedTether returns the tether of the guest that sends r, if r is that guest's first write to an unshared image.
+// Until then the tether was read-only, so another client may have changed the image, and the content must be compared
+// before the write. In all other cases it returns nil.
 func (l *link) uncomparedTether(r *request) *mapping {
 	if m := l.tetherOf(r.hold, r.process); m != nil && m.watchesContent() && r.entry.Event != nil {
 		return m
@@ -249,8 +262,10 @@ func (l *link) uncomparedTether(r *request) *mapping {
 	return nil
 }
 
-// compareTethers lets the tethers of parked first writes keep the right to write, or ends them if the content has changed.
-// The write would hide that change. The link has the right by now, so no other change can come in between.
+// compareTethers checks that an image is unchanged before a tethered guest writes to it for the first time, because
+// that write would hide a change by another client. It covers the guests whose first write is waiting in h.parked. If
+// the content still has the version that a tether has recorded, the tether becomes writable. Otherwise the tether
+// fails. The link has the right to write by now, so no other client can write between the check and the guest's write.
 func (l *link) compareTethers(ctx context.Context, h *hold) error {
 	l.mu.Lock()
 	uncompared := func(r *request) bool { return l.uncomparedTether(r) != nil }
@@ -292,7 +307,7 @@ func (l *link) recordTetheredWrite(r *request) {
 			l.save()
 		case own, r.hold.shared:
 			continue
-		case slices.Contains(m.Destinations, r.process), !isAlive(m.Process):
+		case slices.Contains(m.Destinations, r.process), !isAlive(m.Process): // the guest has migrated or died
 			l.endTether(m)
 		default:
 			l.failMapping(m, reasonOtherWriter)
@@ -319,7 +334,8 @@ func (i *Image) giveUpTether() {
 	}
 }
 
-// expireTethers ends the tethers of processes that have died.
+// expireTethers ends the tethers of guests whose process has died. If such a guest was writing, and no other writer
+// remains, the image is marked as abandoned, so that its close tells the owner that the writer has vanished.
 func (l *link) expireTethers() {
 	for _, m := range l.state.Mapped {
 		if !m.isTether() || m.Ended != "" {
@@ -344,7 +360,7 @@ func (l *link) failTethers(image events.ImageID, why string) {
 	}
 }
 
-// isSetback reports whether a request has failed for a reason that passes.
+// isSetback reports whether a request has failed for a temporary reason: lack of space, or a timeout.
 func isSetback(err error) bool {
 	if err == nil {
 		return false
