@@ -20,10 +20,11 @@ import (
 // rawEntries is how many blocks the raw baseline packs into one message.
 const rawEntries = 32
 
-// Append measures how fast a directory accepts writes, without NBD. The baseline only publishes messages of 32 blocks
-// to JetStream, one in flight. Each row compares equal guarantees: "logged", where an acknowledged write survives the
-// process and is safe soon after, and "safe", where it survives power loss. The product also applies the writes to an
-// image.
+// Append measures how fast a directory accepts writes, without NBD. It compares Tidemark with a baseline that only
+// publishes messages of 32 blocks to JetStream, one at a time, whereas Tidemark also applies the writes to an image.
+//
+// It returns two results, in each of which both sides give the same guarantee. In "logged", an acknowledged write
+// survives a crash of the process, and is synced soon after. In "safe", an acknowledged write survives a power loss.
 func Append(ctx context.Context, o Options) ([]Result, error) {
 	o, remove, err := makeWorkFolder(o)
 	if err != nil {
@@ -61,8 +62,9 @@ func Append(ctx context.Context, o Options) ([]Result, error) {
 	return results, dev.Close(ctx)
 }
 
-// startBaseline starts a NATS server for the baseline. It returns a function that runs one round, and one that stops
-// the server.
+// startBaseline starts a NATS server for the baseline, which publishes blocks to JetStream without Tidemark. If safe is
+// set, the server syncs every message. The first returned function runs one round and returns blocks per second, and
+// the second stops the server.
 func startBaseline(ctx context.Context, o Options, safe bool) (func(context.Context) (float64, error), func(), error) {
 	mode := natsd.SyncFiles
 	if safe {
@@ -104,7 +106,8 @@ func syncOften(ctx context.Context, log *bus.Log) error {
 	return nil
 }
 
-// publish appends baseline messages one at a time for one round, and returns their number. It advances *last.
+// publish appends messages of rawEntries blocks to a log for o.Duration, one at a time, and returns how many it
+// appended. It keeps the sequence number of the log's last message in *last.
 func publish(ctx context.Context, o Options, log *bus.Log, last *uint64) (int, error) {
 	msg := make([]byte, rawEntries*o.Block)
 	n := 0
@@ -118,8 +121,8 @@ func publish(ctx context.Context, o Options, log *bus.Log, last *uint64) (int, e
 	return n, nil
 }
 
-// submit keeps Depth random writes in flight for one round and returns writes per
-// second.
+// submit keeps o.Depth random writes in flight for o.Duration, and returns writes per second. If safe is set, each
+// write is acknowledged only once it is durable.
 func submit(ctx context.Context, o Options, dev nbd.Device, safe bool) (float64, error) {
 	block := make([]byte, o.Block)
 	blocks := o.Size / uint64(o.Block)

@@ -20,10 +20,12 @@ import (
 	"tidemark/services/replayer"
 )
 
-// Replay measures how fast a replica replays a backlog, from its start to the checkpoint that covers all of it. One
-// baseline only reads the same journal. If fio is installed, another writes as much data to a file, bypassing the page
-// cache. The backlog consists of random single-block writes that add up to half the image. Each of the three runs
-// starts after the disk has finished the previous run's work.
+// Replay measures how fast a replica replays a backlog of writes, from the replica's start to the checkpoint that
+// covers the whole backlog. The backlog consists of random single-block writes that add up to half the image.
+//
+// The replay is compared with two baselines. The first only reads the same journal. The second, if fio is installed,
+// writes as much data to a file, bypassing the page cache. Each of these three runs starts after the disk has finished
+// the previous run's work.
 func Replay(ctx context.Context, o Options) ([]Result, error) {
 	o, remove, err := makeWorkFolder(o)
 	if err != nil {
@@ -54,7 +56,9 @@ func Replay(ctx context.Context, o Options) ([]Result, error) {
 	return west.measureRounds(ctx)
 }
 
-// measureRounds measures reading, writing and replaying alternately.
+// measureRounds compares the replica's replay of a backlog with two baselines: only reading the journal, and writing as
+// much data with fio. Each round runs all three in turn. It returns a result for each baseline, and omits the second if
+// fio is not installed.
 func (f *follower) measureRounds(ctx context.Context) ([]Result, error) {
 	reading := comparison{Result: Result{Name: "replay", Unit: "MB/s", What: "reading the same journal and dropping it"}}
 	writing := comparison{Result: Result{Name: "replay", Unit: "MB/s", What: "fio writing as much to a file with O_DIRECT, 32 at a time"}}
@@ -84,9 +88,10 @@ func (f *follower) measureRounds(ctx context.Context) ([]Result, error) {
 	return []Result{reading.result(), writing.result()}, nil
 }
 
-// fioRound runs fio with as many random writes as the backlog has, on a fully allocated file of the image's size. It
-// uses libaio, because the default engine ignores the depth. The file is synced after the measurement: fio leaves its
-// data in the disk's cache, which would slow down the replay.
+// fioRound measures the raw disk as a baseline for a replica's replay, and returns MB/s. fio makes as many random
+// writes as the replica replays, to a fully allocated file of the image's size. It uses libaio, because fio's default
+// engine ignores the depth. The file is synced after the measurement, because fio leaves its data in the disk's cache,
+// which would slow down the replay that follows.
 func (f *follower) fioRound(ctx context.Context) (float64, error) {
 	file := filepath.Join(f.o.Dir, "raw")
 	args := []string{
@@ -136,7 +141,7 @@ type follower struct {
 	stop func()
 }
 
-// newFollower starts the replica site, and makes its first copy of east's directory.
+// newFollower starts the replica site, and runs the first sync of the directory of east, the primary site.
 func newFollower(ctx context.Context, o Options, east *localSite) (*follower, error) {
 	server, b, err := newServer(ctx, o, "west", "files")
 	if err != nil {
@@ -182,7 +187,8 @@ func addPeer(ctx context.Context, b *bus.Bus, other site.Node) error {
 	return err
 }
 
-// follow runs a replayer until this copy has committed all that the owner has, and returns how long that took.
+// follow runs the replica until it has committed everything that the primary has logged, and returns how long that
+// took.
 func (f *follower) follow(ctx context.Context) (time.Duration, error) {
 	head, err := f.east.status(ctx)
 	if err != nil {
@@ -225,7 +231,8 @@ func (s *localSite) status(ctx context.Context) (api.Status, error) {
 	return api.DirectoryStatus.Call(ctx, api.ToHost(s.bus.Conn(), benchDirectory), api.Nothing{})
 }
 
-// readRound writes a backlog, and then measures reading it.
+// readRound writes a backlog of random writes at the primary. It then measures only reading that backlog from the
+// journal, and returns MB/s.
 func (f *follower) readRound(ctx context.Context) (float64, error) {
 	status, err := f.east.status(ctx)
 	if err != nil {
@@ -250,7 +257,8 @@ func (f *follower) readRound(ctx context.Context) (float64, error) {
 // noiseBytes is the length after which a backlog's data repeats. It is more than a link compresses at once.
 const noiseBytes = 4 * events.FeedBytesMax
 
-// fill writes the backlog at the owner, and waits until the owner has committed it.
+// fill writes the backlog for the replica to replay: random single-block writes at the primary that add up to half the
+// image. It waits until the primary has committed them.
 func (f *follower) fill(ctx context.Context) error {
 	dev, err := f.east.open(ctx)
 	if err != nil {

@@ -45,6 +45,8 @@ func Write(ctx context.Context, o Options) ([]Result, error) {
 	return results, err
 }
 
+// writeThrough measures the rate and the latency of writes to the NBD server at a unix socket, and returns the medians
+// of the rounds.
 func writeThrough(ctx context.Context, o Options, socket string) ([]Result, error) {
 	conn, err := nbdclient.Dial(ctx, "unix", socket, benchImage)
 	if err != nil {

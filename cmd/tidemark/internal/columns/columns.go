@@ -98,7 +98,8 @@ func layout(rows [][]string, width int) string {
 	return out.String()
 }
 
-// layoutTable lays out rows of which the first is a header.
+// layoutTable formats rows, of which the first is a header, for a terminal of the given width. If the table is too
+// wide, errors and sentences move below their rows, and then columns are dropped from the right.
 func layoutTable(rows [][]string, width int) string {
 	widths := columnWidths(rows)
 	below := make([]string, len(rows))
@@ -117,8 +118,9 @@ func layoutTable(rows [][]string, width int) string {
 	return out.String()
 }
 
-// takeNotes removes errors, commands and sentences in the last column from the rows. It returns them as the lines to
-// print below each row.
+// takeNotes narrows a table by removing its long cells, in place. It removes each cell that quotes a command, and the
+// errors and sentences in the last column. It returns the removed text for each row, wrapped to width, to be printed
+// below that row.
 func takeNotes(rows [][]string, width int) []string {
 	notes := make([]string, len(rows))
 	last := len(rows[0]) - 1
@@ -142,8 +144,8 @@ func takeNotes(rows [][]string, width int) []string {
 	return notes
 }
 
-// dropColumns removes columns from the right, in place, until the rows fit. It returns the widths of the remaining
-// ones.
+// dropColumns removes columns from the right, in place, until the rows fit the width. It keeps the first column and
+// STATE, and appends "…" to the header if it removes any column. It returns the widths of the remaining columns.
 func dropColumns(rows [][]string, width int) []int {
 	widths := columnWidths(rows)
 	nameWidth := widths[0]

@@ -100,8 +100,9 @@ func IsolateCeph(environment []string) []string {
 	return append(environment, "CEPH_CONF="+CephConfigFile)
 }
 
-// CleanGroups counts the placement groups that an OSD leads and that are active and clean, in its answer to
-// dump_pgstate_history. `ceph pg stat` would need a manager.
+// CleanGroups counts the placement groups that one of Ceph's storage daemons (OSDs) leads and that are active and
+// clean. answer is that daemon's answer to dump_pgstate_history. The simpler `ceph pg stat` would need a manager
+// daemon, which this cluster does not run.
 func CleanGroups(answer []byte) (clean int, _ error) {
 	var history struct {
 		Groups []struct {

@@ -95,8 +95,9 @@ type Progress struct {
 	At    func(runs, of uint64)
 }
 
-// Run measures every load. It calls restart once for each state and request size, which must replace the servers by new
-// ones with empty images.
+// Run measures every load, and returns a row of results for each. Consecutive loads with the same set-up (State) and
+// request size share their servers. Run calls restart once for each such group. restart must replace the running
+// servers by new ones with empty images.
 func (p Plan) Run(ctx context.Context, restart func(context.Context, State) ([]Server, error)) ([]Row, error) {
 	var rows []Row
 	for _, loads := range shareServers(p.Loads) {
@@ -122,7 +123,8 @@ func (p Plan) Run(ctx context.Context, restart func(context.Context, State) ([]S
 	return rows, nil
 }
 
-// fill fills the servers' images for a load, and completes their set-up. An import needs only its file.
+// fill writes the images of all servers once before a load is measured, and then completes each server's set-up, for
+// example with snapshots. For a load that imports a file, it writes only that file.
 func (p Plan) fill(ctx context.Context, servers []Server, load Load) error {
 	if load.State.Import {
 		return writeRandomFile(ctx, p.importFile(), p.Size)
@@ -145,7 +147,8 @@ func (p Plan) fill(ctx context.Context, servers []Server, load Load) error {
 	return nil
 }
 
-// measureRounds measures loads on every server.
+// measureRounds runs each load on every server in each of p.Rounds rounds, and returns a row of results for each load.
+// stage names this group of loads in the progress display.
 func (p Plan) measureRounds(ctx context.Context, stage string, servers []Server, loads []Load) ([]Row, error) {
 	samples := make([]map[string][]sample, len(loads)) // by load, server and round
 	for i := range samples {
@@ -184,13 +187,15 @@ func (p Plan) measureRounds(ctx context.Context, stage string, servers []Server,
 	return rows, nil
 }
 
-// rotated returns the order of a round: each begins with the next server.
+// rotated returns the servers in the order in which a round measures them. Each round begins one server later than the
+// previous round.
 func rotated(servers []Server, round int) []Server {
 	first := round % len(servers)
 	return slices.Concat(servers[first:], servers[:first])
 }
 
-// measure runs a load on a server, and then lets the server settle.
+// measure runs a load on a server once, and returns the rate, processor time and disk writes of that run. It then waits
+// for the server to settle, which means to make the writes durable and finish its deferred work.
 func (p Plan) measure(ctx context.Context, s Server, load Load) (got sample, err error) {
 	cpuBefore := processorTime(s.PIDs)
 	gatewayBefore := processorTime(s.GatewayPIDs)
@@ -213,7 +218,8 @@ func (p Plan) measure(ctx context.Context, s Server, load Load) (got sample, err
 	return got, err
 }
 
-// drive runs a load on a server, and meanwhile measures the lag of its replica.
+// drive sends a load to a server with the tool that the load needs: the server's import command, qemu-img or fio. While
+// fio runs, drive also measures the lag of the server's replica, if it has one.
 func (p Plan) drive(ctx context.Context, s Server, load Load) (got sample, err error) {
 	if load.State.Import {
 		return p.timeImport(ctx, s, load)
@@ -241,7 +247,8 @@ func (p Plan) drive(ctx context.Context, s Server, load Load) (got sample, err e
 	return got, err
 }
 
-// step does some work with a server within the time allowed for a run, and then lets the server settle.
+// step calls work, and then waits until the server has made all writes durable and is idle, so that the server does not
+// disturb the next measurement. It fails if that takes longer than the time allowed for one run.
 func (p Plan) step(parent context.Context, s Server, work func(context.Context) error) error {
 	wholeImage := time.Duration(p.Size/slowestRate) * time.Second
 	limit := p.Timeout + runtimeOf(p.Duration, s.Probe != nil) + wholeImage

@@ -76,7 +76,9 @@ type sample struct {
 	lags                         []time.Duration // in ascending order
 }
 
-// summarize takes the medians of a load's samples, which are indexed by server name and round.
+// summarize returns each server's figures for a load, with the ratios to the servers that it is compared with. samples
+// has the result of each run, by server name and round. The servers that run only as a baseline for comparison are
+// returned in baselines, and the others in columns.
 func summarize(load Load, servers []Server, samples map[string][]sample) (columns, baselines []Figures) {
 	for _, server := range servers {
 		rounds := samples[server.Name]
@@ -98,7 +100,8 @@ func summarize(load Load, servers []Server, samples map[string][]sample) (column
 	return columns, baselines
 }
 
-// figuresOf returns the figures that a server's own rounds give.
+// figuresOf summarizes the rounds of one server under a load, mostly as medians. It leaves out the ratios to other
+// servers.
 func figuresOf(load Load, rounds []sample) Figures {
 	each := func(figure func(sample) float64) (figures []float64) {
 		for _, s := range rounds {
@@ -137,14 +140,15 @@ func spreadOf(figures []float64) Spread {
 	return Spread{median(figures), slices.Min(figures), slices.Max(figures)}
 }
 
-// median returns the median. Of an even number of figures it averages the middle two, because the upper one would
-// inflate every ratio.
+// median returns the median of figures. For an even number of figures, it averages the middle two, because always
+// taking the upper one would inflate every ratio.
 func median(figures []float64) float64 {
 	s := slices.Sorted(slices.Values(figures))
 	return (s[(len(s)-1)/2] + s[len(s)/2]) / 2
 }
 
-// quantile returns the least of the sorted times that the given part of them does not exceed, or zero if there are none.
+// quantile returns a quantile of the sorted times, such as their 99th percentile if part is 0.99. It returns zero if
+// there are no times.
 func quantile(sorted []time.Duration, part float64) time.Duration {
 	if len(sorted) == 0 {
 		return 0

@@ -17,8 +17,8 @@ import (
 // importFile returns the path of the raw file that the servers import.
 func (p Plan) importFile() string { return filepath.Join(p.Folder, "import.raw") }
 
-// writeRandomFile writes a file of which nothing can be compressed or skipped. It syncs the file, because its writeback
-// would otherwise count towards the disk bytes of the first import.
+// writeRandomFile writes a file of random data, so that an import can neither compress nor skip any of it. It syncs the
+// file, because the file's writeback would otherwise count towards the bytes that the first import writes to the disk.
 func writeRandomFile(ctx context.Context, path string, size uint64) error {
 	f, err := os.Create(path)
 	if err != nil {
@@ -29,7 +29,8 @@ func writeRandomFile(ctx context.Context, path string, size uint64) error {
 	return cmp.Or(ctx.Err(), err, f.Sync(), f.Close())
 }
 
-// timeImport runs a server's import command. Each block of the load counts as a request.
+// timeImport runs a server's command that imports the raw file as an image, and returns its rate and processor time. An
+// import has no requests, so each load.block bytes of the file count as one request.
 func (p Plan) timeImport(ctx context.Context, s Server, load Load) (sample, error) {
 	cmd := s.Import(ctx, p.importFile())
 	began := time.Now()

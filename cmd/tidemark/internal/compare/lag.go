@@ -28,7 +28,8 @@ const (
 // writes do not wait for the replica: a stall of one second then counts as a second's samples, not as one.
 type Probe struct{ Primary, Replica Export }
 
-// measure returns the lags, in ascending order, of the writes that it makes until ended is closed.
+// measure writes to the probe's image at the primary until ended is closed. It returns how long each write took to
+// appear at the replica, in ascending order.
 func (p Probe) measure(ctx context.Context, ended <-chan struct{}) ([]time.Duration, error) {
 	primary, err := p.Primary.Dial(ctx)
 	if err != nil {
@@ -47,8 +48,9 @@ func (p Probe) measure(ctx context.Context, ended <-chan struct{}) ([]time.Durat
 	return lags, nil
 }
 
-// measureLags counts up at the primary until ended is closed, and polls the replica until it has shown the last count. It
-// returns the time from each write's acknowledgement to its appearance there, in ascending order.
+// measureLags writes an increasing counter to an image at the primary until ended is closed. Meanwhile it reads the
+// same image at the replica, until the replica shows the last value. For each write, it returns the time from the
+// acknowledgement to the value's appearance at the replica, in ascending order.
 func measureLags(ctx context.Context, primary, replica *nbdclient.Conn, ended <-chan struct{}) ([]time.Duration, error) {
 	start, err := readCounter(ctx, primary)
 	if err != nil {

@@ -43,11 +43,13 @@ func (s State) ImageBytes(size uint64) uint64 {
 	return size / uint64(s.Images()) / LargeBlock * LargeBlock
 }
 
-// HasPeers reports whether the peers have this state too, and are measured in it.
+// HasPeers reports whether the third-party NBD servers are measured in this set-up. They support only plain images, so
+// nothing but the number of images may differ from the zero State.
 func (s State) HasPeers() bool { return s == State{Directories: s.Directories} }
 
-// HasBaseline reports whether each Tidemark in this state is compared with itself in the zero State. With a replica the
-// rate is fixed, so there is nothing to compare. Ceph or a second path take the baseline's place.
+// HasBaseline reports whether each Tidemark in this set-up is compared with a baseline, which is the same Tidemark as a
+// plain single node (the zero State). No baseline is needed if third-party servers, Ceph or a path through a gateway
+// provide the comparison. With a replica, the rate of writes is fixed, so there is nothing to compare.
 func (s State) HasBaseline() bool { return !s.HasPeers() && !s.Replica && !s.Ceph && !s.BothPaths }
 
 // Load is a job of fio, or an import, in a state: one row of the comparison.
@@ -123,7 +125,8 @@ func Loads() []Load {
 	}
 }
 
-// shareServers splits loads into the groups that are measured on the same servers.
+// shareServers splits loads into groups that are measured on the same running servers. A group consists of consecutive
+// loads with the same set-up and request size.
 func shareServers(loads []Load) (groups [][]Load) {
 	for i, l := range loads {
 		if i == 0 || l.State != loads[i-1].State || l.block != loads[i-1].block {
@@ -156,8 +159,9 @@ func Choose(patterns []string) ([]Load, error) {
 	return slices.DeleteFunc(Loads(), func(l Load) bool { return !chosen[l.Name] }), nil
 }
 
-// runtimeOf returns how long a run lasts. Checkpoints and trims decide a replica's lag, so its runs are longer: by default
-// they contain two of each from beginning to end.
+// runtimeOf returns how long one run of a load lasts, given the planned duration. A run with a replica is longer,
+// because checkpoints and trims of the journal determine the replica's lag. With the default duration, such a run
+// contains two whole checkpoints and two whole trims.
 func runtimeOf(duration time.Duration, replica bool) time.Duration {
 	if replica {
 		return duration * 5 / 2
@@ -165,29 +169,34 @@ func runtimeOf(duration time.Duration, replica bool) time.Duration {
 	return duration
 }
 
-// switches returns fio's command line, without the server's address and the report's format.
+// switches returns fio's command line for the load, without the server's address and the report's format. It is empty
+// for a load that fio does not drive.
 func (l Load) switches(size uint64, duration time.Duration) []string {
 	if l.State.Import || l.State.Guest {
 		return []string{}
 	}
 	duration = runtimeOf(duration, l.State.Replica)
 	job := append(l.job(size), "--time_based", fmt.Sprintf("--runtime=%dms", duration.Milliseconds()), "--norandommap", "--randrepeat=0")
-	if l.State.Gateway { // or the rate would include the writes that are only in its cache
+	if l.State.Gateway { // without a final flush, the rate would include writes that are only in the gateway's cache
 		job = append(job, "--end_fsync=1")
 	}
 	return job
 }
 
-// fillSwitches returns the job that writes the load's images once.
+// fillSwitches returns fio's command line for filling the load's images, which writes each image once from start to
+// end.
 func (l Load) fillSwitches(size uint64) []string {
 	fill := Load{Name: "fill", State: l.State, pattern: "write", block: l.block, depth: 32}
-	if l.State.Masters > 0 { // small writes would take a minute, and Ceph bypasses the page cache, for which their size matters
+	// An image is normally filled with writes of the load's size, which determines how the page cache holds the file.
+	// In a cluster, small writes would take a minute, and Ceph bypasses the page cache anyway.
+	if l.State.Masters > 0 {
 		fill.block = LargeBlock
 	}
 	return fill.job(size)
 }
 
-// job returns the switches of fio that the load shares with the job that fills its images.
+// job returns the switches of fio that describe the load's requests and images. size is the total size of the images.
+// The switches that limit the run's time are not included, so that the result also serves for filling the images.
 func (l Load) job(size uint64) []string {
 	job := []string{"--name=" + l.Name}
 	if l.State.Images() > 1 { // the switches apply to the jobs that follow, one for each image

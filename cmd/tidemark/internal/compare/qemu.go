@@ -14,7 +14,8 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// FileName names the local file that a guest had before it was protected, as a server.
+// FileName is the name under which a local qcow2 file appears among the servers. It represents a guest's disk without
+// Tidemark.
 const FileName = "qcow2"
 
 // QemuImg is the installed qemu-img. Its command bench sends requests through the block layer that a guest has.
@@ -32,7 +33,8 @@ func FindQemuImg(ctx context.Context) (QemuImg, error) {
 	return QemuImg{Path: path, Version: version}, nil
 }
 
-// qemuSwitches returns the load for `qemu-img bench`, without the count and the image. It is nil for a load of fio.
+// qemuSwitches returns the switches with which `qemu-img bench` generates the load, without the count of requests and
+// the image. It returns nil for a load that qemu-img does not drive.
 func (l Load) qemuSwitches() []string {
 	if !l.State.Guest {
 		return nil
@@ -57,7 +59,8 @@ func (q QemuImg) fill(ctx context.Context, s Server, l Load, size uint64) error 
 	return err
 }
 
-// run runs a load for about a duration. qemu-img takes only a count, so a short run finds the rate first.
+// run sends a load to a server for about the given duration. qemu-img takes a count of requests instead of a duration,
+// so a short trial run first finds the rate.
 func (q QemuImg) run(ctx context.Context, s Server, l Load, duration time.Duration) (sample, error) {
 	trial := 16*l.depth + hugeBlock/l.block
 	took, err := q.bench(ctx, s, l, trial)
@@ -77,7 +80,8 @@ func (q QemuImg) run(ctx context.Context, s Server, l Load, duration time.Durati
 
 var completed = regexp.MustCompile(`Run completed in ([0-9.]+) seconds`)
 
-// bench returns how long count requests take. Like fio, it works in the folder of its target.
+// bench runs `qemu-img bench` with count requests, and returns how long they took. The command runs in the folder of
+// the server's socket or file, and names its target by a relative path.
 func (q QemuImg) bench(ctx context.Context, s Server, l Load, count int) (time.Duration, error) {
 	path := s.File
 	target := []string{"-f", "qcow2", "-i", "native", filepath.Base(s.File)}
@@ -102,7 +106,8 @@ func (q QemuImg) bench(ctx context.Context, s Server, l Load, count int) (time.D
 	return max(took, time.Millisecond), err // qemu-img prints whole milliseconds
 }
 
-// CreateFile returns the server [FileName], with an empty image in a folder.
+// CreateFile creates an empty qcow2 file in a folder, and returns it as a server named [FileName]. The file shows how
+// fast a guest's disk is without Tidemark.
 func (q QemuImg) CreateFile(ctx context.Context, folder string, size uint64) (Server, error) {
 	const name = "guest.qcow2"
 	cmd := exec.CommandContext(ctx, q.Path, "create", "-f", "qcow2", name, strconv.FormatUint(size, 10))

@@ -22,7 +22,8 @@ func processorTime(pids []int) (used time.Duration) {
 	return used
 }
 
-// shareOfCPUs returns which part of a machine's CPUs was busy, if processes used some time while another time elapsed.
+// shareOfCPUs returns the fraction of a machine's CPUs that some processes kept busy. used is their processor time, and
+// elapsed is the time that passed meanwhile.
 func shareOfCPUs(used, elapsed time.Duration, cpus int) float64 {
 	return used.Seconds() / elapsed.Seconds() / float64(cpus)
 }
@@ -34,8 +35,9 @@ func parseStat(stat string) time.Duration {
 	return time.Duration(numberAt(fields, user)+numberAt(fields, system)) * tick
 }
 
-// bytesWritten returns how much the disk of a folder has written, or zero if its file system names no single device.
-// The counters of a process would not do: they count a large page of the cache in full when one block of it changes.
+// bytesWritten returns how many bytes have been written to the disk that holds a folder. It returns zero if the
+// folder's file system is not on a single block device. The I/O counters of a process would be too high, because they
+// count a whole large page of the page cache when one block of it changes.
 func bytesWritten(folder string) uint64 {
 	var file unix.Stat_t
 	if unix.Stat(folder, &file) != nil {

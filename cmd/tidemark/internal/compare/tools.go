@@ -42,8 +42,9 @@ const (
 	RBDSwitches = "--ioengine=rbd --clientname=admin --pool=" + CephPool + " --rbdname=" + CephImage
 )
 
-// aim adds a server's images to a job, and returns the folder in which fio must work. That has the sockets or Ceph's
-// configuration, so its path needs no escaping.
+// aim adds a server's images to fio's switches. It also returns the folder in which fio must run, which holds the
+// server's sockets or Ceph's configuration. The switches can then use relative paths, so the folder's path needs no
+// escaping.
 func aim(s Server, switches []string) (args []string, folder string) {
 	args = slices.Clone(switches)
 	if s.CephFolder != "" {
@@ -135,7 +136,8 @@ type Missing struct {
 	Install string `json:"install"`
 }
 
-// FindPeers returns the peers that are installed, and those that are not.
+// FindPeers looks for the third-party NBD servers that Tidemark is compared with. It returns those that are installed,
+// and describes those that are missing.
 func FindPeers(ctx context.Context) (found []Peer, missing []Missing) {
 	known := []struct {
 		name, probe, install string

@@ -49,8 +49,9 @@ func Variable(key string) string {
 	return "TIDEMARK_" + strings.ToUpper(strings.ReplaceAll(key, "-", "_"))
 }
 
-// Apply sets the flags that the command line has not set. env returns the name of a key's variable, and its value
-// or "". It may be nil.
+// Apply sets each flag that the command line has not set, from its environment variable or else from the configuration
+// file. It returns where each flag's value comes from, and fails for a key in the file that is no flag. env returns the
+// name and the value of the variable for a flag's name, with "" if the variable is not set. env may be nil.
 func Apply(flags *pflag.FlagSet, env func(key string) (name, value string), file configfile.File) (Origins, error) {
 	var keys []string
 	flags.VisitAll(func(f *pflag.Flag) { keys = append(keys, f.Name) })
@@ -110,7 +111,8 @@ func applyOne(f *pflag.Flag, variable, fromEnv string, file configfile.File) (Or
 	return Origin{Source: FromDefault}, nil
 }
 
-// splitList splits a variable at its commas, apart from those between the recipients of a mail URL.
+// splitList splits the value of an environment variable at its commas, for a flag that takes a list. It does not split
+// between the recipients of a mail URL of --notify.
 func splitList(f *pflag.Flag, variable string) (values []string) {
 	for _, value := range regexp.MustCompile(`\s*,\s*`).Split(variable, -1) {
 		last := len(values) - 1
@@ -124,7 +126,8 @@ func splitList(f *pflag.Flag, variable string) (values []string) {
 	return values
 }
 
-// set gives a flag the values of a variable or a file. A switch also takes yes, no, on and off.
+// set gives a flag the values from an environment variable or a configuration file. A boolean flag also accepts yes,
+// no, on and off.
 func set(f *pflag.Flag, values []string) error {
 	list, repeated := f.Value.(pflag.SliceValue)
 	switch {
@@ -157,7 +160,8 @@ func set(f *pflag.Flag, values []string) error {
 	return nil
 }
 
-// pathIn returns the path with which a value ends, if it has one. The flag's usage text determines whether it can.
+// pathIn returns the file path in a flag's value, and reports whether the value has one. The path may follow a prefix
+// such as unix: or @. The flag's usage text determines which form its values have.
 func pathIn(f *pflag.Flag, value string) (string, bool) {
 	switch kind, usage := pflag.UnquoteUsage(f); {
 	case strings.Contains(usage, "unix:PATH"):
@@ -197,9 +201,10 @@ func (o Origins) Overrides() []string {
 	return warnings
 }
 
-// Locate returns where the value that an error message is about was set: the FILE:LINE or environment variable of the
-// first --flag in the message that has one. If there is none, it returns "" if the message names a flag from the
-// command line, and file otherwise.
+// Locate returns where the value that an error message complains about was set. It looks at each --flag in the message,
+// and returns the FILE:LINE or environment variable of the first flag that was set in such a place. If there is no such
+// flag, it returns "" if the message names a flag from the command line. Otherwise it returns file, the name of the
+// configuration file.
 func (o Origins) Locate(message, file string) string {
 	for _, m := range regexp.MustCompile(`--([a-z-]+)`).FindAllStringSubmatch(message, -1) {
 		origin := o[m[1]]

@@ -14,8 +14,9 @@ import (
 	"tidemark/internal/base/redact"
 )
 
-// Doubts returns an error for each value that its flag has accepted, but reads otherwise than its author meant. Each
-// begins with the flag. Values are not quoted, because they may hold secrets.
+// Doubts returns an error for each value that its flag has accepted, but that probably does not mean what its author
+// intended, such as an unexpanded $VARIABLE. Each error begins with the flag's name. The errors do not quote whole
+// values, because values may hold secrets.
 func (o Origins) Doubts(flags *pflag.FlagSet) (all []error) {
 	flags.VisitAll(func(f *pflag.Flag) {
 		origin := o[f.Name]
@@ -37,7 +38,8 @@ func (o Origins) Doubts(flags *pflag.FlagSet) (all []error) {
 	return all
 }
 
-// unexpanded describes a placeholder that a shell, a template or systemd was meant to replace, or returns "".
+// unexpanded returns a complaint if a flag's value contains a placeholder that a shell, a template or systemd was meant
+// to replace. Otherwise it returns "".
 func unexpanded(f *pflag.Flag, value string) string {
 	// The pattern matches ${NAME}, $(COMMAND), {{TEMPLATE}}, $NAME and %NAME%.
 	pattern := `\$\{\w+[^}]{0,40}\}|\$\(\w[^)]{0,40}\)|\{\{[^}]{0,40}\}\}|\$[A-Za-z_]\w{0,40}|%[A-Z_]{4,40}%`
@@ -60,7 +62,8 @@ func unexpanded(f *pflag.Flag, value string) string {
 	return ""
 }
 
-// misread describes another way in which a value differs from what it looks like, or returns "".
+// misread returns a complaint if a flag reads its value differently from how the value looks, such as 010 as an octal
+// number, or "off" as a path. Otherwise it returns "".
 func misread(f *pflag.Flag, value string) string {
 	path, isPath := pathIn(f, value)
 	switch {

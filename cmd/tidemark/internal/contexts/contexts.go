@@ -168,7 +168,8 @@ type Draft struct {
 	Seed, Authority string
 }
 
-// Add stores a context, and does not select it. Unless replace is set, it fails with [fault.Exists] if the name is taken.
+// Add stores a context, which is a site's addresses and key under a name. It does not make the context the default.
+// Unless replace is set, it fails with [fault.Exists] if the name is taken.
 func (s Store) Add(d Draft, replace bool) error {
 	folder, err := s.folderOf(d.Name)
 	if err != nil {
@@ -244,7 +245,8 @@ func (d Draft) write(folder string) error {
 	return nil
 }
 
-// Remove deletes a context with the key that it stores, even a damaged one. It does not change the selection.
+// Remove deletes a stored context, even a damaged one, together with the key in its folder. It does not change which
+// context is selected as the default.
 func (s Store) Remove(name string) error {
 	folder, err := s.folderOf(name)
 	if err != nil {

@@ -42,9 +42,10 @@ func (s Store) IsExported(name string) bool {
 	return err == nil && json.Unmarshal([]byte(text), &n) == nil && n.Description == exportMark
 }
 
-// Export writes a context for the nats command, without selecting it, and returns its file. The context refers to the files
-// of the key and the authority. An authority that has no file yet is stored next to the context. A context that the user
-// has made is replaced only if replace is set.
+// Export writes a context (a site's addresses and key under a name) in the format of NATS's own command `nats`, and
+// returns the path of the file. It does not make that context the default of `nats`. The file refers to the existing
+// files of the key and the CA certificate. A CA certificate that has no file yet is stored next to the exported file. A
+// file that an earlier export did not write is replaced only if replace is set.
 func (s Store) Export(c Draft, replace bool) (string, error) {
 	if _, err := s.folderOf(c.Name); err != nil {
 		return "", err

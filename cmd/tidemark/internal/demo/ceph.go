@@ -112,8 +112,8 @@ func eachOSD(ctx context.Context, work func(ctx context.Context, id string) erro
 	return group.Wait()
 }
 
-// awaitOSDs waits until all OSDs are up. If the pool were created earlier, its placement groups would begin with too few
-// copies.
+// awaitOSDs waits until all of Ceph's storage daemons (OSDs) are up. The pool must be created only after that, or its
+// placement groups would begin with too few copies.
 func (c *cephCluster) awaitOSDs(ctx context.Context) error {
 	return awaitCount(ctx, compare.CephOSDs, "OSDs are up", func() (int, error) {
 		answer, err := compare.Output(c.command(ctx, c.Admin, "osd", "stat", "--format", "json"))
@@ -134,6 +134,8 @@ func (c *cephCluster) createImage(ctx context.Context) error {
 	return awaitCount(ctx, compare.CephGroups, "placement groups are active and clean", func() (int, error) { return c.cleanGroups(ctx) })
 }
 
+// cleanGroups returns how many of Ceph's placement groups are active and clean, which means that they have all their
+// copies.
 func (c *cephCluster) cleanGroups(ctx context.Context) (total int, _ error) {
 	for id := range compare.CephOSDs {
 		answer, err := compare.Output(c.command(ctx, c.Admin, "tell", fmt.Sprint("osd.", id), "dump_pgstate_history", "--format", "json"))
@@ -149,7 +151,7 @@ func (c *cephCluster) cleanGroups(ctx context.Context) (total int, _ error) {
 	return total, nil
 }
 
-// awaitCount waits until count returns want.
+// awaitCount polls count until it returns want. what describes the counted things, for the error message.
 func awaitCount(ctx context.Context, want int, what string, count func() (int, error)) error {
 	for {
 		got, err := count()
@@ -162,7 +164,8 @@ func awaitCount(ctx context.Context, want int, what string, count func() (int, e
 	}
 }
 
-// startDaemon starts a process that runs until the testbed kills it.
+// startDaemon starts one of Ceph's daemons, which runs until the testbed kills it. If the daemon ends during the
+// cluster's start, the start is aborted.
 func (c *cephCluster) startDaemon(ctx context.Context, program, id string) error {
 	name := filepath.Base(program) + "." + id
 	cmd := c.command(context.WithoutCancel(ctx), program, "--id", id, "--foreground")

@@ -60,7 +60,8 @@ type nodeKill struct {
 	site *site
 }
 
-// runCluster runs the demo with three nodes.
+// runCluster runs the demo with three nodes. It kills and restarts each node once while a client writes, and then
+// checks that every node has every acknowledged write.
 func runCluster(ctx context.Context, r *runner) (outcome, error) {
 	load, size := r.newLoad(1)
 	d := &clusterDemo{runner: r, load: load}
@@ -143,8 +144,8 @@ func clusterFlags(ctx context.Context, nodes int) (flags [][]string, err error) 
 	return flags, nil
 }
 
-// awaitMasters waits until a directory has that many masters, all healthy. A new directory gets more of them as the
-// nodes register.
+// awaitMasters waits until a directory has the given number of masters, all of them healthy. A new directory gains
+// masters as the nodes register with the site.
 func awaitMasters(ctx context.Context, site *admin.Client, directory events.DirectoryName, masters int) (api.Cluster, error) {
 	for {
 		status, err := api.ClusterStatus.Call(ctx, site, directory)
@@ -157,7 +158,8 @@ func awaitMasters(ctx context.Context, site *admin.Client, directory events.Dire
 	}
 }
 
-// killEach kills and restarts every node once. It picks the current owner, unless that node has been killed before.
+// killEach kills and restarts every node once while the client writes, and returns the effect of each kill. The next
+// victim is always the directory's current owner, unless that node has been killed before.
 func (d *clusterDemo) killEach(ctx context.Context) (kills []*nodeKill, err error) {
 	for left := slices.Clone(d.sites); len(left) > 0; {
 		owner, _, err := d.awaitWrites(ctx)
@@ -203,8 +205,8 @@ func (d *clusterDemo) restart(ctx context.Context, s *site) error {
 	return err
 }
 
-// awaitWrites waits for more acknowledgements. It returns the node that sent the last one, and the longest pause since
-// the previous call.
+// awaitWrites waits until writesPerStep more writes are acknowledged. It returns the node that acknowledged the last
+// write, and the longest gap between two acknowledgements since the previous call.
 func (d *clusterDemo) awaitWrites(ctx context.Context) (owner *site, pause time.Duration, err error) {
 	before, _ := d.load.Written()
 	for now := before; now < before+writesPerStep; now, _ = d.load.Written() {

@@ -37,8 +37,9 @@ type Column struct {
 	Build   string   `json:"build,omitempty"` // the path from --build; empty: this program
 }
 
-// Compare finds the tools, starts the servers in a folder under dir, and measures them. products are the Tidemark
-// servers to run. The third-party servers that are installed run too.
+// Compare runs `bench compare`. It finds the tools that generate the loads, starts the servers in a new folder under
+// dir, and measures them. products are the Tidemark builds or configurations to measure. The third-party servers that
+// are installed are measured too.
 func Compare(ctx context.Context, c *term.Console, dir string, plan compare.Plan, products []Column) (result Comparison, err error) {
 	findCtx, cancel := context.WithTimeout(ctx, plan.Timeout)
 	defer cancel()
@@ -91,7 +92,8 @@ func Compare(ctx context.Context, c *term.Console, dir string, plan compare.Plan
 	return result, err
 }
 
-// columns returns the products, the peers, and the further servers that the loads need.
+// columns returns the columns of the benchmark's result, one for each server. They are the Tidemark products, the
+// variants of those products that the loads need (such as a gateway), and the third-party servers.
 func (b *testbed) columns(loads []compare.Load) []Column {
 	columns := slices.Clone(b.products)
 	if slices.ContainsFunc(loads, func(l compare.Load) bool { return l.State.BothPaths }) {
@@ -208,7 +210,8 @@ func (r Comparison) describe(t *term.Table) {
 	}
 }
 
-// ratiosTo prints each server's ratio to the server that other names, if there are any.
+// ratiosTo prints a table with the ratio of each server's rate to that of another server. The function other returns
+// the name of that other server. Nothing is printed if no such ratio was measured.
 func (r Comparison) ratiosTo(t *term.Table, title string, other func(compare.Figures) string) {
 	r.byServer(t, "RATIO TO "+strings.ToUpper(title), func(_ compare.Row, f compare.Figures) string {
 		for _, ratio := range f.Ratios {
@@ -220,8 +223,9 @@ func (r Comparison) ratiosTo(t *term.Table, title string, other func(compare.Fig
 	})
 }
 
-// byServer prints a table with a line for each row and its baseline, and a column for each server. It omits the lines
-// and columns without a value.
+// byServer prints one table of the benchmark's result, with a line for each load and a column for each server. cell
+// returns the text for one load and server. A load that was also measured on a baseline (the same Tidemark as a plain
+// single node) gets a second line for the baseline. Lines and columns without any value are omitted.
 func (r Comparison) byServer(t *term.Table, title string, cell func(compare.Row, compare.Figures) string) {
 	type line struct {
 		name  string

@@ -110,7 +110,8 @@ func runScenario(
 	return nil
 }
 
-// stop stops all processes concurrently, because the last node of a cluster would wait for the others.
+// stop stops all processes concurrently. If they were stopped one by one, the last node of a cluster would wait for the
+// nodes that are gone.
 func (r *runner) stop() error {
 	r.progress.Begin("stopping")
 	defer r.progress.End()
@@ -127,7 +128,9 @@ func (r *runner) newLoad(images int) (load *workload.Workload, perImage uint64) 
 	return workload.New(workload.Config{Seed: rand.Uint64(), Images: images, ImageBytes: perImage, BlocksMax: writeBlocksMax}), perImage
 }
 
-// demoFolder returns the absolute path of the folder for all processes.
+// demoFolder creates the folder for the demo's sites, and returns its absolute path. If data is empty, the folder is a
+// temporary one, which cleanUp removes. Otherwise the folder is data, which is kept, and must not yet contain a site
+// with one of the names.
 func demoFolder(data string, names []string) (folder string, cleanUp func(), err error) {
 	if data == "" {
 		folder, err = os.MkdirTemp("", "tidemark-demo-")
@@ -144,7 +147,8 @@ func demoFolder(data string, names []string) (folder string, cleanUp func(), err
 	return folder, func() {}, os.MkdirAll(folder, 0o700)
 }
 
-// observe feeds the content of one image to the verifier. images is their total number, for the progress display.
+// observe reads one image through conn, and feeds its content to the verifier. image is the image's index, and images
+// is the total number of images, for the progress display.
 func (r *runner) observe(ctx context.Context, verifier *workload.Verifier, image int, images uint64, conn *nbdclient.Conn) error {
 	buffer := make([]byte, readSize)
 	total := conn.Size() * images

@@ -46,7 +46,8 @@ type mirrorResult struct {
 	Position events.Position `json:"west_position"`
 }
 
-// runMirror runs the demo with two sites.
+// runMirror runs the demo with two sites. It kills the primary site, east, while a client writes, and promotes the
+// replica site, west. It then checks the data of west, and that of east after a restart.
 func runMirror(ctx context.Context, r *runner) (outcome, error) {
 	r.progress.Begin(fmt.Sprintf("mirroring %s between two sites in %s", quantity.Size(r.size), r.folder))
 	load, perImage := r.newLoad(demoImages)
@@ -58,7 +59,8 @@ func runMirror(ctx context.Context, r *runner) (outcome, error) {
 	return d.result, err
 }
 
-// run runs all steps, from the first start to the last check.
+// run runs all steps of the demo with two sites, and fills in d.result. east is the primary site, and west is its
+// replica. perImage is the size of each image.
 func (d *mirrorDemo) run(ctx context.Context, perImage uint64) error {
 	if err := d.setUp(ctx, perImage); err != nil {
 		return err
@@ -118,7 +120,8 @@ func (d *mirrorDemo) setUp(ctx context.Context, perImage uint64) error {
 	return follow(ctx, d.east.client, d.west.client, d.directory)
 }
 
-// follow makes two sites peers for a directory's pool, which both have, and makes the replica follow that directory.
+// follow makes two sites peers for a directory's pool, and makes the replica site mirror that directory. The pool must
+// exist at both sites.
 func follow(ctx context.Context, primary, replica *admin.Client, directory events.DirectoryName) error {
 	for _, site := range []*admin.Client{primary, replica} {
 		if err := api.MirrorEnable.Do(ctx, site, api.Pool{Pool: directory.Pool}); err != nil {
@@ -139,7 +142,8 @@ func follow(ctx context.Context, primary, replica *admin.Client, directory event
 	return nil
 }
 
-// catchUp waits until west has reached east's position. It fails if west makes no progress.
+// catchUp waits until the replica site, west, has reached the journal position of the primary site, east. It fails if
+// west makes no progress for d.timeout.
 func (d *mirrorDemo) catchUp(ctx context.Context) error {
 	began := time.Now()
 	lastProgress := time.Now()
@@ -153,7 +157,7 @@ func (d *mirrorDemo) catchUp(ctx context.Context) error {
 		if west.State == "split_brain" {
 			return fmt.Errorf("west: %s: %s", west.State, west.Error)
 		}
-		if west.State == "replaying" && west.Entries == 0 {
+		if west.State == "replaying" && west.Entries == 0 { // west knows of no lag, but east may have newer entries
 			source, err := d.east.client.MirrorStates(ctx, []string{d.directory.String()})
 			if err != nil {
 				return fmt.Errorf("east: %w", err)
@@ -179,7 +183,8 @@ func (d *mirrorDemo) catchUp(ctx context.Context) error {
 	}
 }
 
-// failOver promotes west and checks its data.
+// failOver promotes the replica site, west, by force after the primary has been killed. It records how long that took,
+// and whether west's images hold a prefix of the writes.
 func (d *mirrorDemo) failOver(ctx context.Context) error {
 	d.progress.Begin("promoting west")
 	killed := time.Now()
@@ -202,7 +207,8 @@ func (d *mirrorDemo) failOver(ctx context.Context) error {
 	return nil
 }
 
-// restart restarts east and checks its data.
+// restart starts the killed primary site, east, again. It records how long that took, and whether east's images hold
+// every acknowledged write.
 func (d *mirrorDemo) restart(ctx context.Context) error {
 	d.progress.Begin("starting east again")
 	began := time.Now()
@@ -352,13 +358,14 @@ func (w *writers) start(ctx context.Context) <-chan error {
 	return failed
 }
 
-// write is the loop of one of an image's writers.
+// write is the loop of one of an image's writers. It sends the workload's writes over conn, with a flush after every
+// writesPerFlush writes, until w.stop is set or a request fails.
 func (w *writers) write(ctx context.Context, image int, conn *nbdclient.Conn) error {
 	load := w.demo.load
 	buffer := make([]byte, writeBlocksMax*workload.BlockSize)
 	for n := 1; !w.stop.Load(); n++ {
 		next, ok := load.Begin(image)
-		if !ok {
+		if !ok { // the workload has no write to begin at the moment
 			if !wait.Sleep(ctx, time.Millisecond) {
 				return ctx.Err()
 			}
@@ -424,8 +431,8 @@ func (w *writers) awaitBytes(ctx context.Context, bytes uint64, failed <-chan er
 	}
 }
 
-// verify reads both images of a site and checks them against the workload. With writable, they must also accept writes.
-// opened is when the first image became readable.
+// verify reads both images of a site, and checks them against the writes of the workload. If writable is set, it also
+// fails for an image that is read-only. opened is the time at which the first image could be opened.
 func (d *mirrorDemo) verify(ctx context.Context, s *site, writable bool) (found workload.Result, opened time.Time, err error) {
 	verifier := d.load.Verify()
 	for i := range demoImages {

@@ -64,11 +64,13 @@ func (n *node) key(role string) string { return filepath.Join(n.data, role+".nk"
 
 func (n *node) authority() string { return filepath.Join(n.data, certificate.AuthorityFile) }
 
-// startProduct starts a column's Tidemark in a state, with empty images. With both paths, a second server is the
-// same site through a gateway. For a guest, a third has the gateway in the site's process.
+// startProduct starts one Tidemark build or configuration, which is a column of the benchmark's result, with empty
+// images in the set-up that state describes. It returns a server for each way in which the images are reached. The
+// first is the set-up's main path. With state.BothPaths, the second is the same site through a gateway. With
+// state.Guest, a third has the gateway in the site's process, unless the column is another build.
 func (b *testbed) startProduct(ctx context.Context, column Column, state compare.State) (_ []compare.Server, err error) {
 	var inSite string
-	if column.Build == "" && state.Guest { // another build may lack the flags
+	if column.Build == "" && state.Guest { // an empty Build is this program; another build may lack --in-site
 		inSite = filepath.Join(b.data(), inSiteName(column.Name))
 		if state.Replica {
 			inSite = filepath.Join(b.data(), column.Name)
@@ -112,8 +114,9 @@ func (b *testbed) startProduct(ctx context.Context, column Column, state compare
 	return []compare.Server{p.server, second, third}, err
 }
 
-// startMirrored starts what the KVM guide sets up: a site with its gateway in its process, and a second site that follows.
-// The sites are its own, because keys and TLS would change what the other servers of the column measure.
+// startMirrored starts the set-up of the KVM guide: a site that runs its gateway in its own process, and a second site
+// that mirrors it. It does not reuse the site of the column's other servers, because mirroring adds keys and TLS, which
+// would change the figures of those servers.
 func (b *testbed) startMirrored(ctx context.Context, column Column, state compare.State) (compare.Server, error) {
 	column.Name = mirroredName(column.Name)
 	state.Replica = true
@@ -128,8 +131,10 @@ func (b *testbed) startMirrored(ctx context.Context, column Column, state compar
 // mirrorsGuest reports whether the product is that of [testbed.startMirrored].
 func (p *product) mirrorsGuest() bool { return p.state.Guest && p.state.Replica }
 
-// startPath starts a gateway with the default cache. Its image is in the same directory, and so has the same owner
-// and journal. It cannot be the same image: fio hangs up without closing it, and the gateway then remains its writer.
+// startPath starts a gateway with the default cache, and returns it as a further server to measure. The gateway serves
+// a new image in the same directory as the site's first image, so both images have the same owner and journal. The two
+// servers cannot share one image: fio disconnects without closing the image, and the gateway would then keep the right
+// to write it.
 func (p *product) startPath(ctx context.Context, name, image string, flags ...string) (compare.Server, error) {
 	second := *p
 	second.images = nil
@@ -142,7 +147,8 @@ func (p *product) startPath(ctx context.Context, name, image string, flags ...st
 	return second.server, err
 }
 
-// start starts the site, creates its images, and adds what the state needs: masters, a gateway, a history or a replica.
+// start starts the site and creates its images. It then adds what the benchmark's set-up (p.state) needs: masters, a
+// gateway, a retained history or a replica.
 func (p *product) start(ctx context.Context) (err error) {
 	if p.nodes, p.site, err = p.startSite(ctx, "bench", max(p.state.Masters, 1), p.hostGatewayFlags()...); err != nil {
 		return err
@@ -202,7 +208,8 @@ func (p *product) export(socket string) {
 	}
 }
 
-// startSite starts a site with an empty pool, and returns its nodes and a client.
+// startSite starts a site of size nodes with an empty pool, and returns its nodes and a client. more has additional
+// flags for `tidemark serve`.
 func (p *product) startSite(ctx context.Context, name string, size int, more ...string) ([]node, *admin.Client, error) {
 	nodes := make([]node, size)
 	flags := make([][]string, size)
@@ -252,7 +259,8 @@ func (p *product) startSite(ctx context.Context, name string, size int, more ...
 	return nodes, site, nil
 }
 
-// serveFlags returns the flags of the column, and then those of the state, which prevail.
+// serveFlags returns the additional flags for `tidemark serve`: those that the user gave for this server, and then the
+// journal limit of the benchmark's set-up. The limit comes last, so that it overrides the user's.
 func (p *product) serveFlags() []string {
 	flags := slices.Clip(p.column.Flags)
 	limit := p.state.JournalBytes
@@ -329,8 +337,8 @@ func (p *product) startGateway(ctx context.Context, flags ...string) (string, er
 	return socket, nil
 }
 
-// startReplica starts a second site, and returns when it follows the directory. Unless that is a guest's, it adds the
-// image of a probe.
+// startReplica starts a second site, and returns when that site's replica follows the directory. Unless the set-up is
+// that of a guest, it also creates a small image, the probe, whose writes are timed to measure the replica's lag.
 func (p *product) startReplica(ctx context.Context) error {
 	image := events.ImageName{DirectoryName: p.images[0].DirectoryName, Image: "probe"}
 	if !p.state.Guest {
@@ -364,7 +372,8 @@ func (p *product) startReplica(ctx context.Context) error {
 	}
 }
 
-// takeSnapshots overwrites scattered blocks and takes a snapshot, in turn. Every product gets the same blocks.
+// takeSnapshots takes the snapshots that the benchmark's set-up needs, and overwrites scattered blocks of the image
+// before each snapshot. The random seed is fixed, so every measured server gets the same blocks.
 func (p *product) takeSnapshots(ctx context.Context) error {
 	conn, err := p.server.Images[0].Dial(ctx)
 	if err != nil {
@@ -395,7 +404,8 @@ func (p *product) takeSnapshots(ctx context.Context) error {
 	return nil
 }
 
-// rollBack returns to the newest snapshot. Otherwise the layer above it would fill up, and hide the others.
+// rollBack rolls the image back to its newest snapshot after a run of writes. Otherwise the layer above that snapshot
+// would fill up, and later runs would no longer reach the layers of the snapshots.
 func (p *product) rollBack(ctx context.Context) error {
 	if err := api.SnapRollback.Do(ctx, p.site.HostOf(p.images[0].DirectoryName), p.snapshot(p.state.Snapshots)); err != nil {
 		return fmt.Errorf("roll back: %w", err)
@@ -428,9 +438,10 @@ func (p *product) removeImport(ctx context.Context) error {
 	return nil
 }
 
-// settle flushes the images, and waits for a checkpoint at every copy.
+// settle flushes the images, and waits until every copy has a checkpoint of the writes. After an import, it waits for
+// the copies of the imported image instead.
 func (p *product) settle(ctx context.Context) error {
-	if p.imported != nil { // the command does not wait for the last copy
+	if p.imported != nil { // the import command does not wait for the last copy
 		if _, err := awaitMasters(ctx, p.site, p.imported.DirectoryName, p.state.Masters); err != nil {
 			return err
 		}
@@ -446,8 +457,9 @@ func (p *product) settle(ctx context.Context) error {
 	return group.Wait()
 }
 
-// awaitCheckpoint waits until every copy has a checkpoint of everything that the image's directory has logged. It sets
-// a metadata key, because every operation triggers a checkpoint at the owner, regardless of the site's limits.
+// awaitCheckpoint waits until every copy has a checkpoint of everything that the image's directory has logged. To get
+// that checkpoint at once, it sets a metadata key of the image: every operation triggers a checkpoint at the owner,
+// regardless of the site's limits for checkpoints.
 func awaitCheckpoint(ctx context.Context, s *admin.Client, image events.ImageName) error {
 	lags := func(c api.JournalFollower) bool { return c.Entries > 0 }
 	for asked := false; ; asked = true {

@@ -33,8 +33,8 @@ type site struct {
 	nats       string // its NATS address, chosen at the first start
 }
 
-// start runs the site and waits until it is ready. After a restart it listens on the same address, which its peer has
-// stored.
+// start runs the site's process and waits until it is ready. After a restart, the site listens on the same address as
+// before, because its peer has stored that address.
 func (s *site) start(ctx context.Context) error {
 	if err := s.launch(ctx); err != nil {
 		return err
@@ -42,6 +42,7 @@ func (s *site) start(ctx context.Context) error {
 	return s.awaitReady(ctx)
 }
 
+// launch starts the site's `tidemark serve` process, and does not wait until it is ready.
 func (s *site) launch(ctx context.Context) (err error) {
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
 		return fmt.Errorf("site %s: %w", s.name, err)
@@ -125,7 +126,8 @@ func startChild(executable string, args []string, log string) (*child, error) {
 	return startCommand(childCommand(context.Background(), executable, args...), log) // stop and kill end it
 }
 
-// startCommand is like [startChild], for a command from [childCommand].
+// startCommand starts a command from [childCommand], and appends its stderr to the file log. The returned child watches
+// the command's stdout for the ready line.
 func startCommand(cmd *exec.Cmd, log string) (*child, error) {
 	out, err := os.OpenFile(log, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {

@@ -48,7 +48,9 @@ type testbed struct {
 	leftOut  []compare.Missing // the products that cannot run in some state
 }
 
-// newTestbed creates the folders for the servers, if the disk has enough space for every load.
+// newTestbed creates the folders for the servers that `bench compare` measures. It fails unless the disk of dir has
+// enough space for each of the plan's loads. products are the Tidemark servers, and peers are the third-party NBD
+// servers. ceph is nil if Ceph is not measured.
 func newTestbed(dir string, plan compare.Plan, products []Column, peers []compare.Peer, ceph *compare.Ceph) (*testbed, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -75,7 +77,9 @@ func newTestbed(dir string, plan compare.Plan, products []Column, peers []compar
 	return b, nil
 }
 
-// filesOf returns the space that the servers take in a state, in images of the full size and in journals.
+// filesOf returns how much disk space the benchmark's servers take in a state, which is the set-up for a load. images
+// counts files of the full image size, and journals counts units of compareJournalBytes. A product is one of the
+// Tidemark builds or configurations that are compared.
 func (b *testbed) filesOf(state compare.State) (images, journals int) {
 	products := len(b.products)
 	nodes := max(state.Masters, 1)
@@ -88,13 +92,13 @@ func (b *testbed) filesOf(state compare.State) (images, journals int) {
 		images *= 2
 	}
 	if state.Guest {
-		// Each product adds a third path and two mirrored sites. The layers of restore points double that, and the two
-		// further files are the local one and that of qemu-nbd.
+		// Each product adds three images: one for the gateway in the site's process, and one at each of two mirrored
+		// sites. The layers of restore points double the total. The last two are the qcow2 file and qemu-nbd's file.
 		images = 2*(images+3*products) + 2
-		// A history lets a journal fill up to its limit.
+		// A guest's directory retains its history, so each journal can fill up to its limit.
 		journals = (journals + 2*products) * guestJournalBytes / compareJournalBytes
 	}
-	if state.Snapshots > 0 { // their layers, and the one above them
+	if state.Snapshots > 0 { // one image for the snapshots' layers together, and one for the layer above them
 		images += 2 * products
 	}
 	if state.HasPeers() {
@@ -104,7 +108,7 @@ func (b *testbed) filesOf(state compare.State) (images, journals int) {
 		images += compare.CephOSDs * compare.CephImagesPerOSD
 		journals += compare.CephOSDs * compare.CephDatabaseBytes / compareJournalBytes
 	}
-	if state.Import { // its file
+	if state.Import { // the raw file that is imported
 		images++
 	}
 	return images, journals
@@ -147,8 +151,12 @@ func (b *testbed) socket(process int) string {
 	return filepath.Join(b.sockets, strconv.Itoa(process)+".sock")
 }
 
-// start replaces the running servers with new ones in a state, which have empty images. Each product is compared with
-// every peer, with Ceph or with its baseline, and the further products also with the first.
+// start replaces the benchmark's running servers with new ones that have empty images. state is the set-up to start
+// them in, such as a cluster or a site with a replica.
+//
+// The Against field of each returned server names the servers that it is compared with. Each product (a Tidemark build
+// or configuration) is compared with the third-party servers, with Ceph or with its own baseline, as the state
+// requires. Every product after the first is also compared with the first.
 func (b *testbed) start(ctx context.Context, state compare.State) (servers []compare.Server, err error) {
 	b.kill()
 	if err := os.RemoveAll(b.data()); err != nil {
@@ -203,7 +211,9 @@ func (b *testbed) start(ctx context.Context, state compare.State) (servers []com
 	return append(servers, peers...), nil
 }
 
-// startColumn starts a product in a state, and its baseline if the state has one.
+// startColumn starts the servers of one product (a Tidemark build or configuration) in the set-up that state describes.
+// If the state has a baseline, it also starts the same product as a plain single node, for comparison. against names
+// the other servers that the product is compared with.
 func (b *testbed) startColumn(ctx context.Context, p Column, state compare.State, against []string) ([]compare.Server, error) {
 	servers, err := b.startProduct(ctx, p, state)
 	if err != nil {
@@ -213,7 +223,7 @@ func (b *testbed) startColumn(ctx context.Context, p Column, state compare.State
 	for g := 1; g < len(servers); g++ { // a gateway is compared with its own site, and with the first product's gateway
 		servers[g].Against = append(b.sameColumn(against, p, servers[g]), p.Name)
 	}
-	if state.Guest && p.Build == "" {
+	if state.Guest && p.Build == "" { // an empty Build is this program; another build may lack the flags
 		mirrored, err := b.startMirrored(ctx, p, state)
 		if err != nil {
 			return nil, fmt.Errorf("with a replica: %w", err)
@@ -226,7 +236,8 @@ func (b *testbed) startColumn(ctx context.Context, p Column, state compare.State
 	}
 	p.Name = baselineName(p.Name)
 	baseline, err := b.startProduct(ctx, p, compare.State{})
-	if err != nil { // not wrapped: the column runs already, so it cannot be left out
+	// The error is not wrapped. For errFlagsRefused, the caller would leave the product out, but its servers run already.
+	if err != nil {
 		return nil, fault.New(fault.CodeOf(err), "its baseline, a single node: %s", err.Error())
 	}
 	servers[0].Against = append(against, p.Name)
@@ -234,8 +245,9 @@ func (b *testbed) startColumn(ctx context.Context, p Column, state compare.State
 	return append(servers, baseline...), nil
 }
 
-// sameColumn returns the servers with which s, a further server of the product p, is compared. That is against, with the
-// first product replaced by its server of the same kind as s: its gateway for a gateway, and so on.
+// sameColumn returns the names of the servers that s is compared with. s is an additional server of the product p (a
+// Tidemark build or configuration), such as its gateway. The result is a copy of against in which the first product is
+// replaced by its server of the same kind as s, so that a gateway is compared with a gateway.
 func (b *testbed) sameColumn(against []string, p Column, s compare.Server) []string {
 	against = slices.Clone(against)
 	if i := slices.Index(against, b.products[0].Name); i >= 0 {
@@ -252,14 +264,16 @@ func inSiteName(product string) string { return product + "-in-site" }
 
 func mirroredName(product string) string { return product + "-mirrored" }
 
+// leaveOut records, for the report, why a product is left out of some rows. Only the first reason for a product is
+// kept.
 func (b *testbed) leaveOut(p Column, reason string) {
 	if !slices.ContainsFunc(b.leftOut, func(m compare.Missing) bool { return m.Name == p.Name }) {
 		b.leftOut = append(b.leftOut, compare.Missing{Name: p.Name, Reason: reason})
 	}
 }
 
-// launch starts a process of a server, and returns it with its NBD socket. args receives that socket, and a path of the
-// process's own for its data.
+// launch starts one process of the server s, and returns the process and the path of its NBD socket. args builds the
+// command line from that socket and from a path at which the process may keep its data.
 func (b *testbed) launch(s *compare.Server, executable string, args func(socket, data string) []string) (*child, string, error) {
 	socket := b.socket(len(b.children))
 	data := filepath.Join(b.data(), fmt.Sprintf("%s.%d", s.Name, len(s.PIDs)))
@@ -272,7 +286,8 @@ func (b *testbed) launch(s *compare.Server, executable string, args func(socket,
 	return process, socket, nil
 }
 
-// startPeer starts a process for each image, because qemu-nbd serves only one.
+// startPeer starts a third-party NBD server on empty raw files, and waits until it serves them. It starts a process for
+// each image, because qemu-nbd serves only one image.
 func (b *testbed) startPeer(ctx context.Context, p compare.Peer, state compare.State) (compare.Server, error) {
 	s := compare.Server{Name: p.Name}
 	first := len(b.children)
@@ -334,7 +349,8 @@ func (b *testbed) close() error {
 	return nil
 }
 
-// explainSince returns a [compare.Server.Explain] for the children from the given one to the newest.
+// explainSince returns a function that adds the exit status and the log of a server's processes to an error, for
+// [compare.Server.Explain]. The processes are those of b.children from the index first to the current end.
 func (b *testbed) explainSince(first int) func(error) error {
 	processes := b.children[first:]
 	return func(err error) error { return explainByChildren(processes, err) }

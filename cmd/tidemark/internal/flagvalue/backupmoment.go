@@ -8,7 +8,8 @@ import (
 	"tidemark/events"
 )
 
-// ParseBackupMoment parses a time in any form that [PointInTime] takes. It returns zero for "latest" and "now".
+// ParseBackupMoment parses the time that selects a backup. It accepts the forms of a time that [PointInTime] accepts,
+// but no mark or position. It returns zero for "latest" and "now".
 func ParseBackupMoment(text string) (events.Instant, error) {
 	if strings.EqualFold(strings.TrimSpace(text), "latest") {
 		return 0, nil

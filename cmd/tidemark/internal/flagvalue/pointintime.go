@@ -34,8 +34,9 @@ func (p *PointInTime) String() string { return p.text }
 // Type implements pflag.Value.
 func (p *PointInTime) Type() string { return "moment" }
 
-// parsePointInTime parses a mark, a position or a time, also in the form of JSON output. Relative times count from now,
-// which also provides the local zone. The word "now" gives the zero value.
+// parsePointInTime parses a point in a directory's history: a journal position, a time, or else the name of a mark that
+// a user has set. It also accepts these as JSON output shows them. A relative time counts back from the parameter now,
+// which also provides the local time zone. The word "now" gives the zero value.
 func parsePointInTime(text string, now time.Time) (api.PointInTime, error) {
 	text = strings.TrimSpace(text)
 	bare := strings.Trim(text, `"`)
@@ -74,7 +75,8 @@ func parsePosition(text string) (events.Position, error) {
 	return p, nil
 }
 
-// looksLikeTime reports whether a text is a time, possibly mistyped. Such a text must not be taken for a mark.
+// looksLikeTime reports whether a text is meant as a time, even if it is mistyped. Such a text must not be taken for
+// the name of a mark.
 func looksLikeTime(text string) bool {
 	const (
 		relative        = `-.*|.*\sago`
@@ -123,8 +125,9 @@ func parsePastTime(text string, now time.Time) (time.Time, error) {
 	return at, err
 }
 
-// parseLocal is parseTimestamp with more spellings of the zone. It rejects a time that is ambiguous because the clocks
-// were put back.
+// parseLocal parses a date with an optional time and zone. Without a zone, the time is in the zone local. It accepts
+// more spellings of the zone than parseTimestamp. It rejects a local time that occurred twice because the clocks were
+// put back.
 func parseLocal(text string, local *time.Location) (time.Time, error) {
 	// Rewrite the zones " UTC" and " +0100" as RFC 3339 has them: "Z" and "+01:00".
 	text = regexp.MustCompile(` ?(UTC|Z)$`).ReplaceAllString(strings.ToUpper(text), "Z")

@@ -23,10 +23,12 @@ type actor struct {
 // errStop is returned by the actor that waits for the stop signal.
 var errStop = errors.New("asked to stop")
 
-// runActors starts all actors and runs until ctx ends or an actor returns. It then stops them in the given order: each
-// has returned or timed out before the next is cancelled. It returns the errors of all actors.
+// runActors starts the actors, which are the long-running parts of the process, and waits until ctx ends or an actor
+// returns. It then stops the actors in the given order. Each actor has returned or timed out before the next one is
+// cancelled. It returns the errors of all actors.
 //
-// run.Group starts the actors and interrupts them in order. The interrupt functions do the waiting.
+// run.Group starts the actors and calls their interrupt functions in order. Each interrupt function waits for its
+// actor.
 func runActors(ctx context.Context, log *slog.Logger, actors []actor) error {
 	var group run.Group
 	var failures failures
@@ -84,7 +86,8 @@ type runningActor struct {
 	abandoned chan struct{}
 }
 
-// execute runs the actor until it returns or is abandoned. It returns nil only for a clean stop after interrupt.
+// execute runs the actor until it returns, or until interrupt gives up waiting for it to stop. It returns nil only if
+// the actor has stopped cleanly after it was cancelled.
 func (r *runningActor) execute() error {
 	var err error
 	go func() {
@@ -108,7 +111,8 @@ func (r *runningActor) execute() error {
 	return fmt.Errorf("%s: %w", r.name, err)
 }
 
-// interrupt cancels the actor and waits for it. The group calls it once.
+// interrupt cancels the actor and waits until it has returned. After stopTimeout, interrupt abandons the actor, so that
+// the shutdown continues. The run.Group calls interrupt once.
 func (r *runningActor) interrupt(error) {
 	r.cancel()
 	limit := time.NewTimer(r.stopTimeout)

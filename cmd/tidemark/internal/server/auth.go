@@ -130,7 +130,8 @@ func readCredentials(cfg *Config) (c credentials, err error) {
 	return c, nil
 }
 
-// openCredentials is readCredentials, but also loads the site's keys and creates those that the data folder lacks.
+// openCredentials reads the certificates and tokens that the flags name, and loads the site's keys. It creates the keys
+// that the data folder lacks.
 func openCredentials(cfg *Config) (c credentials, err error) {
 	if c, err = readCredentials(cfg); err != nil {
 		return c, err
@@ -165,8 +166,9 @@ func (c *credentials) openSiteKey(cfg *Config) (*keys.Key, error) {
 	return key, nil
 }
 
-// openKey loads or creates a key in the data folder, where operators find it. With propose, it only generates a missing
-// one in memory.
+// openKey loads the named key from the data folder, where operators find it, or creates the key there. propose is set
+// for a node of a cluster, whose other nodes may have the key already. A missing key is then generated only in memory,
+// and is marked in c.proposed.
 func (c *credentials) openKey(cfg *Config, name string, propose bool) (*keys.Key, error) {
 	file := filepath.Join(cfg.data, name+keyExtension)
 	key, err := keys.Load(file)
@@ -197,8 +199,8 @@ func readHTTPToken(file string) (string, error) {
 	return readSecretWord("http-token-file", file, "token", httpTokenBytesMin, httpTokenBytesMax)
 }
 
-// readSecretWord returns the secret in the file that a flag names, which must be one word. It returns "" if the flag is not
-// set.
+// readSecretWord returns the secret in a file, which must be one word of bytesMin to bytesMax bytes. It returns "" if
+// file is empty. Error messages name the flag that gave the file, and call the secret by the noun in what.
 func readSecretWord(flag, file, what string, bytesMin, bytesMax int) (string, error) {
 	if file == "" {
 		return "", nil
@@ -269,7 +271,9 @@ func (c *credentials) keyring() map[string]*keys.Key {
 	return all
 }
 
-// offerKeys makes this node's keys available to the other nodes of the cluster.
+// offerKeys makes this node's keys available to the other nodes of the cluster. inUse is set if this node already
+// belongs to the site. Such a node offers a key that it has only generated in memory as a mere proposal, because
+// another node may have the key that the site really uses.
 func (p *process) offerKeys(inUse bool) error {
 	ring := natsd.Keyring{Node: p.cfg.node, Seeds: map[string]string{}, InUse: inUse, Given: p.cfg.auth.siteKey != ""}
 	ring.Proposed = map[string]string{}
@@ -289,9 +293,10 @@ func (p *process) offerKeys(inUse bool) error {
 	return nil
 }
 
-// adoptSiteKeys replaces the generated keys of a node that joins or requires keys for the first time, or has lost their
-// files, with the site's keys. If a differing key is already in use or was given with --site-key, it stays, with a
-// warning.
+// adoptSiteKeys replaces the keys that this cluster node has generated with the keys that its site uses, and stores
+// them in the data folder. A node generates keys when it joins, when it requires keys for the first time, or when it
+// has lost their files. A key that differs from the site's is kept, with a warning, if this node has used it before or
+// --site-key names it.
 func (p *process) adoptSiteKeys(ctx context.Context) error {
 	ring, err := p.member().SiteKeyring(ctx)
 	if err != nil {
@@ -333,8 +338,9 @@ func (p *process) adoptSiteKeys(ctx context.Context) error {
 	return p.offerKeys(true)
 }
 
-// storeProposedKeys stores the generated keys of a node that runs alone although it has the flags of a cluster, as after a
-// rescue.
+// storeProposedKeys writes the keys that exist only in memory into the data folder. A node with the flags of a cluster
+// generates missing keys in memory, because it expects to get the site's keys from the other nodes. If it runs alone
+// after all, as after a rescue, its generated keys become the site's.
 func (p *process) storeProposedKeys() error {
 	for name := range p.creds.proposed {
 		seed, err := p.creds.keyring()[name].Seed()
@@ -349,9 +355,9 @@ func (p *process) storeProposedKeys() error {
 	return nil
 }
 
-// checkPermissions rejects credentials that lack the permissions of this process's services. NATS would deny their
-// operations one by one, and requests would time out without an error. The check uses its own connection, whose denials
-// are not logged.
+// checkPermissions fails if the process's NATS credentials lack the permissions that its services need. Without this
+// check, NATS would deny the services' operations one by one, and requests would time out with no sign of the cause.
+// The check uses a connection of its own, whose denials are not logged.
 func (p *process) checkPermissions(ctx context.Context, cfg bus.Config) error {
 	cfg.Log = slog.New(slog.DiscardHandler)
 	b, err := admin.ConnectRetry(ctx, cfg, p.cfg.ConnectTimeout)
@@ -407,9 +413,9 @@ func maySubscribe(ctx context.Context, nc *nats.Conn, subject string) (bool, err
 	return !denied, nil
 }
 
-// checkSiteKey rejects a node whose key differs from the site's key at its peers, because replication of its
-// directories would stop. The process that embeds NATS provides the site's key. The check passes if there is no such
-// process, or no peer requires a key.
+// checkSiteKey fails if this process has a different key than the one with which its site authenticates to peers. The
+// peers would refuse the process, so the replication of its directories would stop. The site's key is that of the
+// process that embeds NATS. The check passes if there is no such process, or if no peer requires a key.
 func (p *process) checkSiteKey(ctx context.Context) error {
 	usesPeers := p.cfg.serves(serviceReplayer) || p.cfg.serves(serviceJournal) || p.cfg.serves(servicePolicy)
 	if p.nats != nil || !usesPeers {
@@ -458,7 +464,9 @@ func peerWithAuth(ctx context.Context, b *bus.Bus) (string, error) {
 // to a guestbook that already exists next to the data folder.
 const defaultGuestbook = "TIDEMARK_DEFAULT_GUESTBOOK"
 
-// guestbookFile returns the guestbook's path: --guestbook, or else DATA.guests or the path in [defaultGuestbook].
+// guestbookFile returns the path of the guestbook, the file that records the site's users so that a restored backup can
+// be detected. The path is that of --guestbook, or else DATA.guests next to the data folder. If DATA.guests does not
+// exist, the path in the variable [defaultGuestbook] is used instead, provided that its folder exists.
 func (cfg *Config) guestbookFile() (string, error) {
 	data, err := filepath.Abs(cfg.data) // so that "." also has a name
 	if err != nil {
@@ -475,7 +483,9 @@ func (cfg *Config) guestbookFile() (string, error) {
 	return cmp.Or(cfg.auth.guestbook, file), nil
 }
 
-// runRestoreGuard records the site's users in the guestbook, and answers `access compare`, until ctx ends.
+// runRestoreGuard records the site's users in the guestbook, and answers `access compare`, until ctx ends. The
+// guestbook is a file outside the data folder, so a comparison with it reveals that the data folder was restored from a
+// backup.
 func (p *process) runRestoreGuard(ctx context.Context) error {
 	own := map[string]string{restoreguard.SiteKey: p.creds.dialer.Public()}
 	for name, key := range p.creds.own {

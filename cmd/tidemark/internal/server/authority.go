@@ -41,8 +41,9 @@ func (cfg *Config) certificateHosts() []string {
 	return slices.Compact(slices.Sorted(slices.Values(hosts)))
 }
 
-// deriveAuthority derives the site's certificate authority from the site's key, and signs the certificate of NATS with
-// it. offered is the authority's certificate at another node, or empty.
+// deriveAuthority derives the site's certificate authority from the site's key, and uses the authority to sign the TLS
+// certificate of the embedded NATS server. It does nothing without --listen, or if the operator has supplied a
+// certificate. offered is the authority's certificate that another node of the cluster uses, or empty.
 func (c *credentials) deriveAuthority(cfg *Config, offered string) error {
 	if !cfg.hasAuthority() {
 		return nil
@@ -66,9 +67,10 @@ func (c *credentials) deriveAuthority(cfg *Config, offered string) error {
 	return err
 }
 
-// storeAuthority writes the authority's certificate next to the users' keys, where clients look for it. Without an
-// authority it removes the file, because clients that trust it would refuse the server. A certificate that the operator
-// has put there stays.
+// storeAuthority writes the certificate of the site's certificate authority into the data folder, where clients look
+// for it next to the users' keys. If the site no longer has an authority, storeAuthority removes the file, because
+// clients that trust the old authority would refuse the server. It does not remove a certificate that the operator has
+// put there.
 func (p *process) storeAuthority() error {
 	file := p.cfg.authorityFile()
 	text := p.creds.authority.PEM()

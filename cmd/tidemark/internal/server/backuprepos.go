@@ -94,8 +94,8 @@ func (f *repoFile) moveTo(path string) {
 	f.path = path
 }
 
-// access is a [backup.ReadAccess]. It reads the file at each call, and opens the storage again only if the settings
-// have changed.
+// access returns the storage and the passwords of the backup repository that the file describes. It is a
+// [backup.ReadAccess]. It reads the file at each call, and opens the storage again only if the settings have changed.
 func (f *repoFile) access() (*backup.Access, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -114,7 +114,8 @@ func (f *repoFile) access() (*backup.Access, error) {
 	return f.current, nil
 }
 
-// readRepoFile returns the settings in a repository's file. A relative ca_file starts at that file's folder.
+// readRepoFile returns the settings in the file that describes a backup repository. A relative path in ca_file is
+// resolved against the folder of that file.
 func readRepoFile(path string) (s repoSettings, err error) {
 	text, err := fileio.ReadSecret(path)
 	if err != nil {

@@ -95,6 +95,7 @@ func (cfg *Backups) Run(ctx context.Context, file string, timeouts program.Timeo
 	return errors.Join(cfg.serve(ctx, exports, timeouts, log, out), exports.Close())
 }
 
+// serve serves the exports over NBD at the addresses of --nbd, until ctx ends. It prints the ready line to out.
 func (cfg *Backups) serve(ctx context.Context, exports nbd.Exports, timeouts program.Timeouts, log *slog.Logger, out io.Writer) error {
 	tls, err := cfg.nbdTLS.open()
 	if err != nil {

@@ -75,6 +75,8 @@ func (cfg *Config) checkCluster() error {
 	return cfg.raiseDurability()
 }
 
+// checkAddresses validates the addresses of --cluster-listen and --cluster-join, and trims the blanks around those of
+// --cluster-join.
 func (c *clusterFlags) checkAddresses() error {
 	if _, ok := nodeAddress(c.listen); !ok {
 		return fault.New(fault.Usage, "--cluster-listen %q: write it like 127.0.0.1:6222, with a port that the other nodes know", c.listen)
@@ -92,7 +94,8 @@ func (c *clusterFlags) checkAddresses() error {
 		}
 		seen = append(seen, address)
 	}
-	if len(seen) < natsd.Replicas-1 { // the two nodes that extend a site may list only each other: they create no site
+	// Two addresses are accepted, because the two nodes that join an existing single node may list only each other.
+	if len(seen) < natsd.Replicas-1 {
 		return fault.New(fault.Usage, "--cluster-join names %d of at least %d nodes: list all, this one too; fewer would not survive the loss of one", len(seen), natsd.Replicas)
 	}
 	return nil
@@ -112,8 +115,9 @@ func nodeAddress(address string) (string, bool) {
 	return net.JoinHostPort(host, fmt.Sprint(number)), true
 }
 
-// checkClusterSecret requires a secret if a route leaves this host or NATS requires keys, because a connection to a
-// route has all permissions. --insecure waives it.
+// checkClusterSecret requires --cluster-secret-file if an address of the cluster is beyond this host, or if NATS
+// requires keys of its clients. Without a secret, any program can connect to the port for the other nodes, and such a
+// connection has all permissions. --insecure waives the requirement.
 func (cfg *Config) checkClusterSecret() error {
 	const remedy = "give all nodes one --cluster-secret-file (`tidemark access key cluster.secret` makes one), or say --insecure"
 	c := &cfg.cluster
@@ -136,8 +140,8 @@ func (cfg *Config) checkClusterSecret() error {
 	return nil
 }
 
-// nameClusterSite sets cfg.site from the flag or the data folder. The servers need it before they can connect to each
-// other.
+// nameClusterSite sets cfg.site to the value of --site, or else to the name that the data folder records. The site's
+// name is also the name of the NATS cluster, so the servers need it before they can connect to each other.
 func (cfg *Config) nameClusterSite() error {
 	home, _ := site.ReadHome(cfg.data) // startup reports an unreadable file
 	cfg.site = cmp.Or(cfg.site, home.Name)
@@ -165,7 +169,9 @@ func (cfg *Config) natsCluster() *natsd.Cluster {
 		Name: cfg.site, Listen: c.listen, Routes: c.join, Zone: c.zone, Secret: c.secret,
 		FailureTimeout: cfg.failureTimeout(),
 	}
-	if book, err := cfg.guestbookFile(); err == nil { // the stamp must also stay out of backups
+	// The stamp is a file that reveals that the data folder was replaced by an older copy. Like the guestbook, it must
+	// stay out of backups, so it is kept next to the guestbook.
+	if book, err := cfg.guestbookFile(); err == nil {
 		cluster.ExternalStamp = book + ".stamp"
 	}
 	return cluster
@@ -212,8 +218,9 @@ type clusterWait struct {
 	stopHTTP  func()
 }
 
-// watchCluster logs in the background which nodes the embedded server is waiting for, and closes hasLeader when the
-// wait is over. It stops the process if waiting cannot succeed or the node is removed.
+// watchCluster starts a goroutine that logs which other nodes the embedded NATS server is waiting for, and closes
+// p.clusterWait.hasLeader when the wait is over. The goroutine stops the process if waiting cannot succeed, or if the
+// node is later removed from its site.
 func (p *process) watchCluster(ctx context.Context) {
 	m := p.member()
 	p.clusterWait.hasLeader = make(chan struct{})
@@ -252,7 +259,9 @@ func (p *process) watchCluster(ctx context.Context) {
 
 func hasAdvice(t api.ServerTrouble) bool { return t.Advice != "" }
 
-// explainWait lets commands ask a starting node why its site waits for a vote, which can last until an operator acts.
+// explainWait lets commands ask this starting node why its cluster has not elected a leader, a wait that can last until
+// an operator acts. It admits the site's own users to the embedded NATS server, and answers their requests for the list
+// of servers until stop is called.
 func (p *process) explainWait(ctx context.Context) (stop func(), err error) {
 	own, err := p.ownUsers(p.cfg.site)
 	if err != nil {
@@ -264,7 +273,8 @@ func (p *process) explainWait(ctx context.Context) (stop func(), err error) {
 	return p.nats.ServeList(ctx)
 }
 
-// waitLogger returns a function that logs the reason for a wait, with repetitions rate-limited.
+// waitLogger returns a function that logs message with the reason for a wait. The function logs an unchanged reason at
+// most once in each waitLogInterval.
 func (p *process) waitLogger(message string) func(reason string) {
 	var last string
 	var at time.Time
@@ -286,7 +296,8 @@ func (p *process) awaitCluster(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// retryAcrossElections repeats a startup step until the replicated streams answer or the step fails permanently.
+// retryAcrossElections repeats a startup step that uses the site's replicated streams, which do not answer while they
+// elect their leaders. It returns when the step succeeds, the step fails permanently, or ctx ends.
 func (p *process) retryAcrossElections(ctx context.Context, step func(context.Context) error) error {
 	logWait := p.waitLogger("waiting for the site's streams")
 	limit := firstAttemptTimeout

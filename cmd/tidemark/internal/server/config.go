@@ -255,7 +255,8 @@ func (cfg *Config) hostsDirectories() bool {
 	return cfg.serves(serviceJournal) || cfg.serves(serviceReplayer)
 }
 
-// advertised returns the URL at which other sites reach this site's NATS, given the listening URL.
+// advertised returns the URL at which other sites reach this site's NATS. That is the value of --advertise, or else it
+// is derived from listening, the URL that this site's own clients use. Both may be comma-separated lists.
 func (cfg *Config) advertised(listening string) string {
 	if cfg.advertise != "" {
 		return cfg.advertise

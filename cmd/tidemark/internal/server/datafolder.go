@@ -80,8 +80,9 @@ func LockAll(data string) (release func(), err error) {
 	return l.release, err
 }
 
-// probeFileSystems logs the capabilities of the data folder's file systems. It rejects none, because sites of earlier
-// releases run on them. part is a part that this process has locked, which makes the probe's file name unique.
+// probeFileSystems logs the capabilities of the data folder's file systems. It rejects no file system, because sites
+// that earlier releases have created may already run on it. part names a service, or "nats", whose lock this process
+// holds. No other process holds that lock, so the name makes the probe's file unique.
 func probeFileSystems(log *slog.Logger, data, part string) {
 	node := site.Node{Data: data}
 	seen := map[uint64]bool{}

@@ -29,7 +29,8 @@ func (d *doubts) add(flag, value string, why error) {
 	}
 }
 
-// Doubts returns the doubts about a configuration that has passed [Config.Validate].
+// Doubts returns an error for each value that is well-formed but cannot mean what the operator intends, such as two
+// listeners on one port. The configuration must have passed [Config.Validate].
 func (cfg *Config) Doubts() []error {
 	d := slices.Clone(cfg.notify.doubts)
 	d.addURLs("advertise", cfg.advertise, true)
@@ -63,7 +64,8 @@ func (cfg *Config) Doubts() []error {
 	return d
 }
 
-// Doubts returns the doubts about a configuration that has passed [Gateway.Validate].
+// Doubts returns an error for each value that is well-formed but cannot mean what the operator intends, such as two
+// listeners on one port. The configuration must have passed [Gateway.Validate].
 func (cfg *Gateway) Doubts() []error {
 	var d doubts
 	for _, s := range cfg.client.Sites {
@@ -73,7 +75,8 @@ func (cfg *Gateway) Doubts() []error {
 	return d
 }
 
-// addURLs checks a list of URLs. forOthers is set if other hosts connect to them.
+// addURLs adds an error to d for each URL in a comma-separated list whose host or port cannot be what the operator
+// means. forOthers is set if other hosts connect to these URLs.
 func (d *doubts) addURLs(flag, list string, forOthers bool) {
 	for one := range strings.SplitSeq(list, ",") {
 		if u, err := url.Parse(strings.TrimSpace(one)); err == nil && u.Host != "" {
@@ -104,7 +107,9 @@ func checkURLHost(u *url.URL, forOthers bool) error {
 	return checkHost(u.Hostname(), forOthers)
 }
 
-// checkHost checks an IP address or the form of a name, which it does not look up. An empty host passes.
+// checkHost returns why host cannot be the IP address or the name of one host, or nil. It checks only the form of a
+// name, and does not look the name up. An empty host passes. forOthers is set if other hosts connect to this host,
+// which rules out 0.0.0.0 and ::.
 func checkHost(host string, forOthers bool) error {
 	ip, err := netip.ParseAddr(host)
 	isIP := err == nil
@@ -128,8 +133,9 @@ func checkHost(host string, forOthers bool) error {
 // listener is an address with the flag that names it.
 type listener struct{ flag, address string }
 
-// addListeners adds the doubts about the given listeners and those of --nbd, including any two that overlap. It also
-// checks the data folder and the values of --http-name.
+// addListeners adds an error to d for each listening address that cannot work, and for each pair of addresses that
+// overlap. It checks the addresses in all and those of --nbd. It also checks the data folder and the values of
+// --http-name.
 func (d *doubts) addListeners(all []listener, cfg *Config) {
 	info, err := os.Stat(cfg.data)
 	if errors.Is(err, syscall.ENOTDIR) || (err == nil && !info.IsDir()) {
@@ -162,7 +168,8 @@ func (d *doubts) addListeners(all []listener, cfg *Config) {
 	}
 }
 
-// shared describes the address that two overlapping listeners have in common.
+// shared describes, for an error message, the address on which two overlapping listeners would both listen. If only one
+// of them listens on all of the host's addresses, the text says that it includes the other.
 func shared(a, b string) string {
 	takesAll := func(address string) bool {
 		host, _, err := net.SplitHostPort(address)
@@ -177,8 +184,8 @@ func shared(a, b string) string {
 	return b
 }
 
-// overlap reports whether two listeners exclude each other. One without a host, or with 0.0.0.0 or ::, takes its port
-// on all addresses of both families.
+// overlap reports whether two listening addresses conflict, so that only one of them can be opened. An address without
+// a host, or with 0.0.0.0 or ::, takes its port on all of the host's IPv4 and IPv6 addresses.
 func overlap(a, b string) bool {
 	pathA, unixA := strings.CutPrefix(a, UnixPrefix)
 	pathB, unixB := strings.CutPrefix(b, UnixPrefix)

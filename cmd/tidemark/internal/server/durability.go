@@ -49,8 +49,9 @@ func (cfg *Config) syncMode() natsd.SyncMode {
 	return natsd.SyncFiles
 }
 
-// externalSyncer returns the syncer that makes an external server's streams safe. It fails if there is no proof that
-// the server provides the configured durability.
+// externalSyncer returns the syncer for an external NATS server. A syncer is what makes the server's acknowledged
+// messages durable. If the server syncs every message by itself, the result is [bus.Unsynced], which adds no sync.
+// externalSyncer fails if there is no proof that the server provides the configured durability.
 func externalSyncer(ctx context.Context, cfg Config, b *bus.Bus) (bus.Syncer, error) {
 	switch cfg.durability {
 	case durabilityRelaxed:
@@ -73,8 +74,9 @@ func externalSyncer(ctx context.Context, cfg Config, b *bus.Bus) (bus.Syncer, er
 	return nil, fault.New(fault.NotReady, "nothing shows that the NATS server at %s syncs its log: run it with `sync_interval: always` and name its monitoring with --nats-monitor http://HOST:8222, or say --durability relaxed", redact.URL(cfg.NATSURL))
 }
 
-// queryEmbedder queries the Tidemark process that embeds the NATS server. It retries until timeout while none answers
-// or that process is stopping, because another may start.
+// queryEmbedder asks the Tidemark process that embeds the NATS server for the server's settings, such as its sync mode.
+// If no process answers or the process is stopping, queryEmbedder retries until the timeout, because a new process may
+// start.
 func queryEmbedder(ctx context.Context, b *bus.Bus, timeout time.Duration) (api.LogInfoReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -110,8 +112,9 @@ type varz struct {
 	} `json:"jetstream"`
 }
 
-// checkServerSyncs returns nil if the monitoring endpoints include the connected server, and all report that they sync
-// every message.
+// checkServerSyncs returns nil if the replies of the NATS monitoring endpoints prove that every message is synced. Each
+// endpoint must report that it syncs every message, and one of them must belong to the server that this process is
+// connected to. server is the ID of that server.
 func checkServerSyncs(all []monitorReply, server string) error {
 	includesServer := slices.ContainsFunc(all, func(m monitorReply) bool { return m.ServerID == server })
 	for _, m := range all {
@@ -135,8 +138,10 @@ type jsz struct {
 	} `json:"config"`
 }
 
-// queryServer returns a server's settings. A server fills in those of JetStream only at the first request for /varz, so
-// that page lacks them for good if the request came early in its start. /jsz costs more, and always has them.
+// queryServer returns the settings of a NATS server from the /varz page of its monitoring endpoint. A server fills in
+// the JetStream settings of that page only at the first request. If that request came early in the server's start, the
+// page lacks them for good. So if /varz does not show that the server syncs, queryServer also reads /jsz, which costs
+// more but always has the JetStream settings.
 func queryServer(ctx context.Context, monitor string) (varz, error) {
 	v, err := queryMonitor[varz](ctx, monitor, "/varz")
 	if err != nil || v.JetStream.Config.SyncAlways {
@@ -173,8 +178,9 @@ func queryMonitor[Page any](ctx context.Context, monitor, path string) (Page, er
 	return v, err
 }
 
-// raiseDurability selects quorum for a site with replicated streams, and rejects relaxed. An acknowledgement of such a
-// stream is safe only if each server syncs each message, so only quorum keeps the promise of sync.
+// raiseDurability sets the durability to quorum, and fails if the operator has chosen relaxed. It is called for a site
+// with replicated streams. The durability sync promises that acknowledged data is on disk. A replicated stream keeps
+// that promise only if each server syncs each message, which is what quorum requires.
 func (cfg *Config) raiseDurability() error {
 	if cfg.durability == durabilityRelaxed {
 		return fault.New(fault.Usage, "--durability relaxed: the nodes of this site replicate its streams, and sync all that they acknowledge: leave it out, or say quorum")
@@ -183,8 +189,9 @@ func (cfg *Config) raiseDurability() error {
 	return nil
 }
 
-// adoptSiteDurability gives a process that uses an external server the durability of its site, and checks that the
-// servers meet the requirements of quorum. A site with unreplicated streams may also run on a cluster, and keeps its
+// adoptSiteDurability is for a process that uses an external NATS server. It raises the process's durability to quorum
+// if the site's streams are replicated. If the durability is quorum, it checks that the servers form a cluster and sync
+// every message. A site may also keep unreplicated streams on a cluster, and the process then keeps its configured
 // durability.
 func (p *process) adoptSiteDurability(ctx context.Context, b *bus.Bus) error {
 	cluster := b.Conn().ConnectedClusterName()
@@ -227,7 +234,7 @@ func (p *process) adoptSiteDurability(ctx context.Context, b *bus.Bus) error {
 	case p.cfg.natsMonitor == "":
 		return fault.New(fault.NotReady, "nothing shows that the NATS servers at %s sync their logs: run each with `sync_interval: always`, and name the monitoring of all with --nats-monitor http://HOST:8222,…", redact.URL(p.cfg.NATSURL))
 	}
-	founded := len(replicated) > 0
+	founded := len(replicated) > 0 // the site's streams exist already
 	unproven, err := checkClusterSyncs(p.cfg.queryMonitors(ctx), cluster, founded)
 	for _, why := range unproven {
 		p.log.Warn("a NATS server does not show that it syncs", "error", why)
@@ -288,9 +295,10 @@ func (cfg *Config) queryMonitors(ctx context.Context) []monitorReply {
 	return all
 }
 
-// checkClusterSyncs fails unless each server of a cluster syncs every message. If founded is set, the site has passed
-// this check before, and must be able to start while a minority is down. The errors of those servers are then returned
-// in unreachable.
+// checkClusterSyncs fails unless the replies of the monitoring endpoints show that each server of a NATS cluster syncs
+// every message. founded is set if the site exists already. Such a site has passed this check before, and must be able
+// to start while a minority of the servers is down. The errors of the servers that are down are then returned in
+// unreachable, and do not fail the check.
 func checkClusterSyncs(all []monitorReply, cluster string, founded bool) (unreachable []error, err error) {
 	proven := map[string]bool{}
 	size := 0

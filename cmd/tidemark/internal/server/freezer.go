@@ -59,7 +59,8 @@ func (cfg *Freezer) Register(f *pflag.FlagSet) {
 	f.StringArrayVar(&cfg.config.Spare, "spare", nil, "further `folder` whose file system must never be frozen, may be repeated")
 }
 
-// Run serves until ctx ends. It prints the ready line to out.
+// Run runs the freezer, the service that executes the hooks for frozen snapshots, until ctx ends. It prints the ready
+// line to out.
 func (cfg *Freezer) Run(ctx context.Context, timeouts freezer.Timeouts, log *slog.Logger, out io.Writer) (err error) {
 	c := cfg.config
 	if c.Hooks == "" || c.State == "" {
@@ -107,7 +108,8 @@ func (cfg *Freezer) listen(ctx context.Context) (net.Listener, error) {
 	}
 }
 
-// unitFolders returns the data folders of the systemd units, other than the caller's, which a freeze must spare too.
+// unitFolders returns the data folders of Tidemark's systemd units. A freeze must spare their file systems, in addition
+// to that of the process that requests the freeze.
 func unitFolders() []string {
 	return []string{"/var/lib/tidemark", "/var/lib/tidemark-gateway", "/var/lib/tidemark-guestbook", "/var/lib/tidemark-nats"}
 }

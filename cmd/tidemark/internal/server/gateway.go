@@ -119,8 +119,9 @@ func (cfg *Gateway) Sites() ([]gateway.Site, error) { return cfg.sites.resolve()
 // LogLevel returns the level of --log-level, after [Gateway.Validate].
 func (cfg *Gateway) LogLevel() slog.Level { return cfg.logLevel }
 
-// limitProcessors restricts a gateway to half of the processors, unless GOMAXPROCS is set. Its guests need the rest,
-// and with more the scheduler wakes threads for work that is finished before they run.
+// limitProcessors restricts a gateway to half of the processors, unless GOMAXPROCS is set. The gateway's guests need
+// the other half. Also, with more processors, Go's scheduler wakes threads for work that is finished before those
+// threads run.
 func limitProcessors() {
 	if os.Getenv("GOMAXPROCS") == "" {
 		runtime.GOMAXPROCS(max(1, runtime.GOMAXPROCS(0)/2))
@@ -154,7 +155,8 @@ func (cfg *Gateway) listen(ctx context.Context) (all []net.Listener, err error) 
 	return all, err
 }
 
-// Run serves until ctx ends, after [Gateway.Validate]. It prints the ready line to out.
+// Run runs the gateway until ctx ends, and prints the ready line to out. With --in-site, it offers the gateway to the
+// site's process on this host, which then runs it. [Gateway.Validate] must have been called.
 func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slog.Logger, out io.Writer) error {
 	limitProcessors()
 	sockio.BypassScheduler()
@@ -176,7 +178,9 @@ func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slo
 	return serve(ctx, stay)
 }
 
-// serve runs the gateway in this process until ctx ends. It opens the NBD sockets unless stay has them.
+// serve runs the gateway in this process until ctx ends. This process is either the gateway's own or, with --in-site,
+// the site's. stay has the callbacks for running in this process, and the NBD sockets if they are open already. If stay
+// has no sockets, serve opens them.
 func (cfg *Gateway) serve(ctx context.Context, timeouts program.Timeouts, log *slog.Logger, guard *memory.Guard, stay insite.Stay) error {
 	cfg.client.Log = log
 	cfg.client.Budget = guard.Budget()
@@ -241,8 +245,9 @@ func (cfg *Gateway) serve(ctx context.Context, timeouts program.Timeouts, log *s
 	return runActors(ctx, log, actors)
 }
 
-// serveHelpers returns the handler of requests from the helpers of block devices. Once the gateway serves a device, it
-// is in the kernel's I/O path, so the handler marks the process as an I/O flusher.
+// serveHelpers returns the handler of requests from the helper processes that map images as the kernel's block devices.
+// Once the gateway serves such a device, the kernel may write to the device to free memory. If the gateway then waited
+// for memory, both would wait forever. The handler therefore marks the process as an I/O flusher, which prevents that.
 func (cfg *Gateway) serveHelpers(client *gateway.Client, log *slog.Logger) func(context.Context, []byte) ([]byte, nbd.Device) {
 	mark := sync.OnceFunc(func() {
 		if err := ioflusher.Set(); err != nil {

@@ -53,7 +53,7 @@ func (h *gatewayHTTP) check(given *pflag.FlagSet, insecure bool) (err error) {
 	return err
 }
 
-// listen returns nil if there is no --http.
+// listen opens the listener of --http, with TLS if that is configured. It returns nil if there is no --http.
 func (h *gatewayHTTP) listen(ctx context.Context) (net.Listener, error) {
 	if h.flags.http == "" {
 		return nil, nil //nolint:nilnil // no HTTP is the default
@@ -87,8 +87,9 @@ func checkAnyConnected(sites []gateway.SiteStatus) error {
 	return errors.New("no site is connected: the log says why")
 }
 
-// checkNoneRefused fails if any site refuses the gateway's key or has a certificate that the gateway refuses. A refusal
-// does not end by itself, and would make a fail-over to that site end in errors.
+// checkNoneRefused fails if any site refuses the gateway's key, or has a certificate that the gateway refuses. Such a
+// refusal does not end by itself, and a fail-over to that site would end in errors. The error includes the sites' URLs
+// only if showURLs is set.
 func checkNoneRefused(sites []gateway.SiteStatus, showURLs bool) error {
 	var problems []string
 	for i, s := range sites {

@@ -22,7 +22,8 @@ import (
 	"tidemark/internal/guest"
 )
 
-// checkSiteSocket validates the gateway's folder that a flag uses for [insite.Socket].
+// checkSiteSocket fails if the path of the gateway's data folder is too long for [insite.Socket], the unix socket in
+// that folder. flag is the flag that the error names.
 func checkSiteSocket(flag, data string) error {
 	if socket := insite.Socket(data); len(socket) > UnixPathMax {
 		return fault.New(fault.Usage, "--%s: the path of the socket %s has more than %d bytes: choose a shorter folder", flag, socket, UnixPathMax)
@@ -30,7 +31,9 @@ func checkSiteSocket(flag, data string) error {
 	return nil
 }
 
-// settingsForSite returns the given flags, with the sites spelled out: the site's process has other variables and contexts.
+// settingsForSite returns the gateway's flags in the form in which they are sent to the site's process, which runs the
+// gateway with --in-site. That process has other environment variables and contexts, so the result gives each site's
+// URL, key and authority explicitly.
 func (cfg *Gateway) settingsForSite(flags *pflag.FlagSet) insite.Settings {
 	all := insite.Settings{}
 	flags.VisitAll(func(f *pflag.Flag) {
@@ -53,7 +56,8 @@ func (cfg *Gateway) settingsForSite(flags *pflag.FlagSet) insite.Settings {
 	return all
 }
 
-// gatewayOf is the inverse of [Gateway.settingsForSite].
+// gatewayOf returns the validated configuration of a gateway from the flags that the gateway's own process has sent. It
+// is the inverse of [Gateway.settingsForSite].
 func gatewayOf(settings insite.Settings) (_ *Gateway, err error) {
 	cfg := &Gateway{}
 	flags := pflag.NewFlagSet("gateway", pflag.ContinueOnError)
@@ -66,8 +70,9 @@ func gatewayOf(settings insite.Settings) (_ *Gateway, err error) {
 	return cfg, cmp.Or(err, cfg.Validate(flags))
 }
 
-// offerToSite is [Gateway.Run] with --in-site. It opens the NBD sockets, and offers them with the gateway's settings to
-// the site's process. serve runs the gateway in this process instead.
+// offerToSite runs a gateway with --in-site until ctx ends. It opens the NBD sockets, and offers them with the
+// gateway's settings to the site's process, which then serves them. Whenever the gateway cannot or must not run there,
+// serve is called to run it in this process. stay.Ready gets the first ready line.
 func (cfg *Gateway) offerToSite(
 	ctx context.Context, timeouts program.Timeouts, log *slog.Logger, stay insite.Stay, serve func(context.Context, insite.Stay) error,
 ) (err error) {
@@ -101,6 +106,8 @@ func (cfg *Gateway) offerToSite(
 	}
 
 	paths := lists.Map(listeners, func(l net.Listener) string { return l.Addr().String() })
+	// In the site's process, the gateway would restart with the site. It stays in its own process if a running guest
+	// would get I/O errors from such a restart.
 	if names := guest.GuestsNeedingSeparation(paths); len(names) > 0 {
 		g.StayApart = gateway.NeededBy(names[0])
 	}

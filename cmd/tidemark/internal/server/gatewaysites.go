@@ -29,8 +29,10 @@ func (s *siteFlags) register(f *pflag.FlagSet) {
 	f.StringArrayVar(&s.cas, "nats-ca", nil, "PEM `file` with CA certificates: one for all sites, or one for each (env TIDEMARK_NATS_CA; default: the system's)")
 }
 
-// resolve returns the sites. A context is never mixed with flags or variables, so that no key goes to another site than
-// its own. Named contexts go before the variables that all commands share, because the systemd units set those.
+// resolve returns the sites that the gateway connects to. They come either from contexts, which store a site's
+// addresses with its key, or from flags and environment variables. The two sources are never mixed, so that a key is
+// never sent to the wrong site. --context takes precedence over the variables, because the systemd units set those
+// variables for all commands.
 func (s siteFlags) resolve() ([]gateway.Site, error) {
 	variable := func(name string) string { return strings.TrimSpace(os.Getenv(name)) }
 	url := variable("TIDEMARK_NATS_URL")
@@ -88,6 +90,8 @@ func sitesOfURLs(urls, creds, cas []string) (all []gateway.Site, _ error) {
 	return all, nil
 }
 
+// sitesOfContexts returns a gateway's site for each named context, which is a stored set of a site's addresses, key and
+// authority. It refuses a context that a gateway cannot use.
 func sitesOfContexts(names []string) (all []gateway.Site, _ error) {
 	for i, name := range names {
 		if strings.Contains(name, ",") {
@@ -118,7 +122,8 @@ func gatewaySite(url, creds, ca string) gateway.Site {
 	return gateway.Site{URL: url, Creds: creds, CA: ca, Options: []nats.Option{detour.Through(localsite.NewDialer(creds))}}
 }
 
-// checkSite validates a site's URL and reads its files. flag is the one that an error is about.
+// checkSite validates a site's URL, and checks that its key and CA files can be read. With an error, it also returns
+// the name of the flag whose value is wrong.
 func checkSite(s gateway.Site) (flag string, err error) {
 	if err := admin.CheckURL(s.URL); err != nil {
 		return "nats-url", err

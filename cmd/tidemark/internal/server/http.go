@@ -31,6 +31,8 @@ func (p *process) withHTTPTLS(l net.Listener) net.Listener {
 	return l
 }
 
+// serveHTTP serves the metrics, the health checks and the dashboard until ctx ends. A process without the dashboard
+// tells visitors where to find it.
 func (p *process) serveHTTP(ctx context.Context) error {
 	cfg := p.httpConfig(p.node.Site.Name)
 	cfg.Live = []telemetry.Check{{Name: "nats", Test: p.natsHealth}}

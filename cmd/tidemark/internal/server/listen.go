@@ -40,8 +40,8 @@ func SplitAddress(address string) (string, error) {
 	return host, nil
 }
 
-// isLoopback reports whether a host is reachable only from this machine. Of names it accepts only localhost, because
-// the addresses of others can change.
+// isLoopback reports whether a host is reachable only from this machine. The only name that counts is localhost,
+// because the address of any other name can change.
 func isLoopback(host string) bool {
 	if host == "localhost" {
 		return true
@@ -50,7 +50,8 @@ func isLoopback(host string) bool {
 	return ip != nil && ip.IsLoopback()
 }
 
-// checkListener validates HOST:PORT. Unless allowed is set, it rejects an address that other machines can reach.
+// checkListener validates the HOST:PORT that a flag gives. Unless allowed is set, it rejects an address that other
+// machines can reach. protection names the flags that would protect the listener, for the error message.
 func checkListener(flag, address, protection string, allowed bool) error {
 	host, err := SplitAddress(address)
 	if err != nil {
@@ -62,7 +63,8 @@ func checkListener(flag, address, protection string, allowed bool) error {
 	return nil
 }
 
-// checkNBD is checkListener for --nbd, which may also be unix:PATH.
+// checkNBD validates a value of --nbd, which is HOST:PORT or unix:PATH. Unless allowed is set, it rejects an address
+// that other machines can reach.
 func checkNBD(address string, allowed bool) error {
 	path, isUnix := strings.CutPrefix(address, UnixPrefix)
 	if !isUnix {
@@ -166,8 +168,9 @@ func notifyReady(log *slog.Logger) {
 	}
 }
 
-// passedListeners returns the sockets that a service manager has passed to the process from descriptor 3 on
-// (sd_listen_fds). go-systemd's version requires LISTEN_PID, and takes over all descriptors before any is checked.
+// passedListeners returns the sockets that a service manager has passed to the process, which begin at descriptor 3
+// (see sd_listen_fds). It does not use the function of go-systemd, because that function requires LISTEN_PID, and takes
+// over all descriptors before it has checked any.
 func passedListeners() (all []net.Listener, err error) {
 	const first = 3
 	n, _ := strconv.Atoi(os.Getenv("LISTEN_FDS")) // without it there are none

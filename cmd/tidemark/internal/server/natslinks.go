@@ -27,7 +27,8 @@ func (r routez) reaches(other routez) bool {
 	return false
 }
 
-// checkLinks returns the broken links among the external servers of a cluster. all are the replies of their monitoring.
+// checkLinks returns a fault for each pair of external NATS servers of the named cluster that are not connected to each
+// other. all has the replies of the servers' monitoring endpoints, in the order of --nats-monitor.
 func (cfg *Config) checkLinks(ctx context.Context, all []monitorReply, cluster string) []api.NATSFault {
 	ctx, cancel := context.WithTimeout(ctx, cfg.Timeouts.Monitor)
 	defer cancel()
@@ -42,7 +43,8 @@ func (cfg *Config) checkLinks(ctx context.Context, all []monitorReply, cluster s
 	return brokenLinks(pages)
 }
 
-// brokenLinks returns a fault for each pair of servers without a route. It skips empty pages.
+// brokenLinks returns a fault for each pair of NATS servers that lack a route to each other. Each page is one server's
+// list of routes. A page is empty if its server was not asked or did not answer, and is then skipped.
 func brokenLinks(pages []routez) (found []api.NATSFault) {
 	pages = slices.DeleteFunc(pages, func(r routez) bool { return r.ID == "" })
 	slices.SortFunc(pages, func(a, b routez) int { return strings.Compare(a.Name, b.Name) })

@@ -13,11 +13,13 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-// watchNATS repeats the checks of durability.go until ctx ends, because a server can restart with other settings, and an
-// operator can edit a stream. The hosts of directories report the faults that it finds. A fault stops no service, so
-// that guests keep running.
+// watchNATS checks periodically, until ctx ends, that the NATS servers and streams still provide the configured
+// durability. The checks at startup are not enough, because a server can restart with other settings, and an operator
+// can edit a stream. watchNATS logs the faults and records them in the bus, from where the hosts of directories report
+// them. A fault stops no service, so that guests keep running.
 func (p *process) watchNATS(ctx context.Context) error {
-	// Without a quorum the streams do not answer. They are checked apart, so that they cannot delay the check of the servers.
+	// Without a quorum, the streams do not answer. A separate goroutine checks them, so that they cannot delay the check
+	// of the servers.
 	var streams sync.WaitGroup
 	defer streams.Wait()
 	streams.Go(func() {
@@ -45,7 +47,9 @@ func (p *process) watchNATS(ctx context.Context) error {
 	return nil
 }
 
-// checkServers returns the faults of the external servers, and adds the names of those that answer to names.
+// checkServers returns the faults of the external NATS servers, such as a server that is silent or does not sync. It
+// returns nil if this process embeds its server. names maps each monitoring URL to the last known name of its server.
+// checkServers updates names, so that a later call can name a server that no longer answers.
 func (p *process) checkServers(ctx context.Context, names map[string]string) []api.NATSFault {
 	if p.nats != nil {
 		return nil
@@ -66,7 +70,8 @@ func (p *process) checkServers(ctx context.Context, names map[string]string) []a
 	return append(serverFaults(all, use), p.cfg.checkLinks(ctx, all, use.cluster)...)
 }
 
-// checkEmbedder returns a fault if another process embeds the server, and has restarted with --durability relaxed.
+// checkEmbedder returns a fault if this process needs synced writes, but the Tidemark process that embeds its NATS
+// server has restarted with --durability relaxed.
 func (p *process) checkEmbedder(ctx context.Context) []api.NATSFault {
 	if p.cfg.durability != durabilitySync {
 		return nil
@@ -74,7 +79,8 @@ func (p *process) checkEmbedder(ctx context.Context) []api.NATSFault {
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.Timeouts.Embedder)
 	defer cancel()
 	info, err := api.LogInfo.Call(ctx, api.ToSite(p.bus.Conn()), api.Nothing{})
-	if err != nil || info.Sync != string(natsd.SyncNever) { // without an answer, no sync is answered either
+	// A process that does not answer this request does not confirm syncs either, so no write is wrongly taken as durable.
+	if err != nil || info.Sync != string(natsd.SyncNever) {
 		return nil
 	}
 	return []api.NATSFault{{
@@ -90,7 +96,9 @@ type serverUse struct {
 	syncs           bool   // its durability needs servers that sync
 }
 
-// serverFaults returns the faults that the replies of all monitoring endpoints show.
+// serverFaults returns the faults that the replies of the NATS monitoring endpoints show: servers that are silent, that
+// do not sync, or that --nats-monitor does not cover. use names the server and the cluster that this process is
+// connected to, and says whether the process needs servers that sync.
 func serverFaults(all []monitorReply, use serverUse) (found []api.NATSFault) {
 	ours := func(m monitorReply) bool { return m.err == nil && (use.cluster == "" || m.Cluster.Name == use.cluster) }
 	hasLeader := slices.ContainsFunc(all, func(m monitorReply) bool { return ours(m) && m.JetStream.Meta.Leader != "" })

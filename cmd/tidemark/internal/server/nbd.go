@@ -40,8 +40,10 @@ func (e startingExports) Open(ctx context.Context, name string) (nbd.Device, err
 	return e.exports().Open(ctx, name)
 }
 
-// serveNBD starts the NBD servers as soon as the listeners are open. Otherwise a client that the kernel has accepted
-// would wait for the handshake indefinitely. The actors later take over the running servers.
+// serveNBD starts serving NBD on the open listeners, before the rest of the process has started. Otherwise a client
+// whose connection the kernel has accepted would wait for the handshake indefinitely. Requests for exports wait until
+// the startup is complete. For each listener, serveNBD also adds an actor (a long-running part of the process), which
+// takes over the running server after the startup and stops it at shutdown.
 func (p *process) serveNBD(ctx context.Context) error {
 	if len(p.nbd) == 0 {
 		return nil
@@ -89,7 +91,9 @@ type waitingExports struct {
 	primaries, replicas <-chan struct{} // closed when the wait for those directories has ended
 }
 
-// Open implements [nbd.Exports].
+// Open implements [nbd.Exports]. If the export is not found, Open tries again after the starting node has opened its
+// primaries, and once more after it has opened its replicas. A client that reconnects right after a restart therefore
+// finds its disk.
 func (e waitingExports) Open(ctx context.Context, name string) (nbd.Device, error) {
 	for _, ready := range []<-chan struct{}{e.primaries, e.replicas} {
 		if device, err := e.exportsMux.Open(ctx, name); fault.CodeOf(err) != fault.NotFound {
@@ -114,7 +118,7 @@ func (m exportsMux) List(ctx context.Context) ([]string, error) {
 	return slices.Compact(all), nil
 }
 
-// Open implements [nbd.Exports].
+// Open implements [nbd.Exports]. It opens the export at the first service that has it.
 func (m exportsMux) Open(ctx context.Context, name string) (nbd.Device, error) {
 	err := error(fault.New(fault.NotFound, "there is no export %q", name))
 	for _, e := range m {

@@ -24,7 +24,9 @@ func (n *notifyFlags) register(f *pflag.FlagSet) {
 	f.StringArrayVar(&n.heartbeats, "heartbeat", nil, "`URL` that gets a GET each minute while nothing is critical and messages can be delivered; may be repeated; @FILE reads URLs from a file")
 }
 
-// check refuses a wrong URL. A wrong file is only a doubt, because it must not keep the site from serving its guests.
+// check parses the values of --notify and --heartbeat, and fails for an invalid URL among them. A problem with an @FILE
+// is only recorded in n.doubts, which a starting process logs as warnings, because the problem must not keep the site
+// from serving its guests.
 func (n *notifyFlags) check() (err error) {
 	if n.config.Receivers, err = receiver.NewList("--notify", n.receivers, receiver.Parse); err == nil {
 		n.config.Heartbeats, err = receiver.NewList("--heartbeat", n.heartbeats, receiver.ParseHeartbeat)

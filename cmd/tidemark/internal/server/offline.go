@@ -24,7 +24,8 @@ const (
 	listenRetryInterval = time.Second
 )
 
-// mayStartOffline reports whether the process may start although the address of --listen is not available.
+// mayStartOffline reports whether the process may start, and serve only its own host, while the address of --listen is
+// not available. founded is set if the data folder already belongs to a site.
 func (cfg *Config) mayStartOffline(founded bool) bool {
 	if !founded {
 		return false // at a new site, the cause is more likely a typing error
@@ -33,7 +34,8 @@ func (cfg *Config) mayStartOffline(founded bool) bool {
 	return hasFixedPort && cfg.natsCluster() == nil                   // a cluster serves nothing without a network
 }
 
-// planOffline decides where to listen while --listen is not available.
+// planOffline decides where the embedded NATS server listens while the address of --listen is not available. cause is
+// the reason why that address is not available.
 func (cfg *Config) planOffline(cause error) natsAddresses {
 	localHost, _, _ := net.SplitHostPort(cfg.natsListen) // checked with the flags
 	if isWildcard(localHost) {
@@ -46,7 +48,9 @@ func (cfg *Config) planOffline(cause error) natsAddresses {
 	return plan
 }
 
-// startAddresses returns where the embedded server listens from its start.
+// startAddresses returns where the embedded NATS server listens at its start. If the name of --listen cannot be
+// resolved or this host lacks the address, an existing site may start nevertheless, and then listens only for its own
+// host.
 func (p *process) startAddresses(ctx context.Context) (natsAddresses, error) {
 	if !p.cfg.mayStartOffline(p.evidence.Founded()) {
 		return p.natsAddresses(ctx)
@@ -54,14 +58,15 @@ func (p *process) startAddresses(ctx context.Context) (natsAddresses, error) {
 	ctx, cancel := context.WithTimeout(ctx, startLookupTimeout)
 	defer cancel()
 	plan, err := p.natsAddresses(ctx)
-	if fault.CodeOf(err) == fault.Usage { // not a port that is taken or forbidden
+	if fault.CodeOf(err) == fault.Usage { // the name or the address is missing; a taken or forbidden port has another code
 		return p.cfg.planOffline(err), nil
 	}
 	return plan, err
 }
 
-// openShortcuts lets this host's gateway reach the addresses that the site puts into tokens without the network. A node
-// of a cluster opens no shortcut, because its gateway must be free to choose another node.
+// openShortcuts opens a local socket for each address that the site puts into its tokens. A gateway on this host
+// connects to that socket instead of the address, and so reaches the site without the network. A node of a cluster
+// opens no such socket, because its gateway must be free to choose another node.
 func (p *process) openShortcuts(ctx context.Context) {
 	if p.member() != nil {
 		return
@@ -78,7 +83,8 @@ func (p *process) openShortcuts(ctx context.Context) {
 	}
 }
 
-// listenLater tries --listen in the background until it works, and reports the cause meanwhile.
+// listenLater tries in the background to listen at the address of --listen, and then serves NATS there until stop is
+// called. Until it succeeds, the server reports why it is not listening. cause is the error of the attempt at startup.
 func (p *process) listenLater(ctx context.Context, cause error) (stop func()) {
 	p.log.Warn("the site serves only this host, and keeps trying its address", "error", cause)
 	p.nats.SetNotListening(cause.Error())
@@ -102,7 +108,9 @@ func (p *process) listenLater(ctx context.Context, cause error) (stop func()) {
 	return func() { cancel(); <-done }
 }
 
-// listenPublic makes one attempt to listen at --listen.
+// listenPublic makes one attempt to listen at the address of --listen. The relay, which is the listener at
+// --nats-listen for this host's clients, is closed if the new listener replaces it. If the attempt then fails, the
+// relay is opened again.
 func (p *process) listenPublic(ctx context.Context) (net.Listener, error) {
 	plan, err := p.resolvePublic(ctx)
 	if err != nil {

@@ -41,8 +41,9 @@ import (
 
 // Run runs one process of a site until ctx ends, and prints the ready line to out.
 //
-// After `tidemark cluster rescue`, the rescued node runs alone until the other nodes exist. An empty node that connects
-// to it restarts within Run, because a running NATS server cannot rename its cluster.
+// The command `tidemark cluster rescue` turns one node of a cluster into a single server. Despite its cluster flags,
+// that node then runs alone until the other nodes exist. An empty node that connects to a rescued node must take the
+// cluster's new name. A running NATS server cannot rename its cluster, so Run starts the empty node again.
 func Run(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) (err error) {
 	if cfg.memory, err = memorylimit.Adopt("serve", memory.ServeMin, log); err != nil {
 		return err
@@ -131,7 +132,8 @@ type process struct {
 	undo []func()
 }
 
-// serve runs the startup steps and then the actors. It is one attempt of [Run].
+// serve runs the startup steps, and then the long-running parts of the process until ctx ends or a part fails. If a
+// step fails, serve undoes the earlier steps. It is one attempt of [Run].
 func serve(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) error {
 	p := &process{cfg: cfg, log: log, metrics: telemetry.NewRegistry(Version().Version)}
 	ctx, p.cancel = context.WithCancelCause(ctx)
@@ -165,8 +167,8 @@ func serve(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) err
 	return runActors(ctx, log, p.actors(out))
 }
 
-// open locks the data folder and opens the listeners, either of which another process could hold. It also loads the
-// credentials, and starts answering HTTP probes in a cluster.
+// open locks the data folder and opens the NBD and HTTP listeners, which fails if another process holds any of them. It
+// also loads the credentials and, in a cluster, starts answering HTTP probes.
 func (p *process) open(ctx context.Context) error {
 	if err := os.MkdirAll(p.cfg.data, 0o700); err != nil {
 		return fmt.Errorf("prepare the data folder: %w", err)
@@ -227,7 +229,7 @@ func (p *process) startNATS(ctx context.Context) error {
 
 		Cluster: p.natsCluster(), Advertise: p.cfg.gossipAddress(), Outbound: p.cfg.memory.Budget().Outbound,
 
-		UsersPending: true, // see syncUsers
+		UsersPending: true, // syncUsers supplies the users later
 	}, p.cfg.data)
 	if err != nil {
 		return err
@@ -245,8 +247,8 @@ func (p *process) startNATS(ctx context.Context) error {
 	return p.offerKeys(p.evidence.Founded())
 }
 
-// connect connects to NATS and chooses the syncer. With an external server it also checks the process's permissions,
-// and adopts the site's durability.
+// connect connects to NATS and chooses the syncer, which makes the journals' messages durable. With an external NATS
+// server, it also checks the process's permissions and adopts the site's durability.
 func (p *process) connect(ctx context.Context) error {
 	disks := p.disks()
 	cfg := bus.Config{
@@ -298,8 +300,9 @@ func (p *process) connect(ctx context.Context) error {
 	return p.serveLogRequests(ctx)
 }
 
-// serveLogRequests publishes the site's authority, and serves requests about the embedded server. The node must have the
-// site's key.
+// serveLogRequests starts answering requests about the embedded NATS server (the "log"), such as queries for its
+// settings. It first writes the certificate of the site's certificate authority into the data folder. The node must
+// have the site's key already, because the authority and the answers depend on that key.
 func (p *process) serveLogRequests(ctx context.Context) (err error) {
 	if err := p.storeAuthority(); err != nil {
 		return err
@@ -381,7 +384,8 @@ func (p *process) natsURL() string {
 	return p.cfg.NATSURL
 }
 
-// actors lists the parts in the order in which they are stopped.
+// actors returns the long-running parts of the process, in the order in which they are stopped. The ready line is
+// printed to out.
 func (p *process) actors(out io.Writer) []actor {
 	actors := []actor{{"announcement", func(ctx context.Context) error { return p.announce(ctx, out) }, p.cfg.Timeouts.OtherStop}}
 	if p.cfg.hostGateway != "" {
@@ -441,7 +445,7 @@ func (p *process) announce(ctx context.Context, out io.Writer) error {
 	}
 	p.awaitDirectories(ctx)
 	close(p.replicasReady)
-	if p.gatewaySettled != nil {
+	if p.gatewaySettled != nil { // with --host-gateway, give the gateway time to move into this process
 		moving, cancel := context.WithTimeout(ctx, p.cfg.Timeouts.NBDStop)
 		wait.Receive(moving, p.gatewaySettled)
 		cancel()

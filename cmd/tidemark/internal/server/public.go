@@ -130,7 +130,9 @@ type natsAddresses struct {
 	offline error
 }
 
-// planAddresses decides where to listen, given the addresses that the host of --listen resolves to.
+// planAddresses decides where the embedded NATS server listens with --listen. resolved has the addresses that the host
+// of --listen resolves to. In the result, bound is the server's own listener. relayed is a second listener at
+// --nats-listen for the clients on this host, and is empty if the first listener accepts those clients too.
 func (cfg *Config) planAddresses(resolved []netip.Addr) natsAddresses {
 	f := cfg.public
 	localHost, localPort, _ := net.SplitHostPort(cfg.natsListen) // checked with the flags
@@ -151,8 +153,9 @@ func (cfg *Config) planAddresses(resolved []netip.Addr) natsAddresses {
 	return plan
 }
 
-// bindHost returns the address at which to listen for a name. Many systems resolve their own name to loopback, such as
-// 127.0.1.1, while other hosts get its real address. That one is unknown here, so the answer is "": all addresses.
+// bindHost returns the address at which to listen for a host name, given the addresses that the name resolves to. Many
+// systems resolve their own name to a loopback address such as 127.0.1.1, while other hosts get the real address. The
+// real address is then unknown here, so bindHost returns "", which means all addresses.
 func bindHost(name string, resolved []netip.Addr) string {
 	if name == "localhost" {
 		return "127.0.0.1"
@@ -171,7 +174,8 @@ func bindHost(name string, resolved []netip.Addr) string {
 	return best.String()
 }
 
-// natsAddresses resolves --listen, and checks that the addresses are free.
+// natsAddresses returns where the embedded NATS server is to listen, and checks that those addresses are free. It
+// resolves the host of --listen if that flag is given.
 func (p *process) natsAddresses(ctx context.Context) (plan natsAddresses, err error) {
 	f := p.cfg.public
 	if !f.configured() {
@@ -184,7 +188,9 @@ func (p *process) natsAddresses(ctx context.Context) (plan natsAddresses, err er
 	if err := checkAddressFree(ctx, plan.bound); err != nil {
 		return plan, f.explain(plan.bound, err)
 	}
-	if plan.relayed != "" && f.localGiven { // openLocal only warns if the default address is taken
+	// The second listener's address must be free only if --nats-listen was given. If the default address is taken,
+	// openLocal merely warns.
+	if plan.relayed != "" && f.localGiven {
 		return plan, checkAddressFree(ctx, plan.relayed)
 	}
 	return plan, nil
@@ -214,8 +220,9 @@ func (f publicFlags) explain(address string, err error) error {
 		f.given, address, net.JoinHostPort(f.host, f.port))
 }
 
-// gossipAddress returns the HOST:PORT that a cluster tells its clients for this node, so that they find it when theirs
-// fails. The host must be in the certificate. It is empty without --listen.
+// gossipAddress returns the HOST:PORT of this node that the cluster announces to its clients, so that a client can move
+// here when its own node fails. The host must be one that the node's certificate names. The result is empty without
+// --listen.
 func (cfg *Config) gossipAddress() string {
 	f := cfg.public
 	if !f.configured() {
@@ -228,7 +235,9 @@ func (cfg *Config) gossipAddress() string {
 	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "4222"))
 }
 
-// openListeners opens what a server with --listen has besides its own listener.
+// openListeners opens the additional listeners of a process with --listen, through which the commands and the gateway
+// on this host connect. If the address of --listen was not available at the start, it also keeps trying that address in
+// the background.
 func (p *process) openListeners(ctx context.Context, plan natsAddresses) error {
 	if !p.cfg.public.configured() {
 		return nil
@@ -251,7 +260,8 @@ func (p *process) closeListeners() {
 	p.closeRelay() // last, because listenLater may replace it
 }
 
-// openRelay serves --nats-listen, and returns that address with the port that the system may have chosen.
+// openRelay listens at --nats-listen, and relays the connections to the embedded NATS server. It returns the listener's
+// address, with the port that the system may have chosen.
 func (p *process) openRelay(ctx context.Context) (address string, _ error) {
 	l, err := listen(ctx, p.cfg.natsListen)
 	if err != nil {
@@ -268,8 +278,9 @@ func (p *process) closeRelay() {
 	}
 }
 
-// openLocal lets this host's commands connect without flags. It opens the listener at --nats-listen if the plan has one,
-// and announces where the operator's key is.
+// openLocal lets this host's commands connect without flags. It opens the listener at --nats-listen if the plan has a
+// separate one. It also announces, to the commands on this host, where the operator's key is and which certificate to
+// trust.
 func (p *process) openLocal(ctx context.Context, plan natsAddresses) error {
 	host, _, _ := net.SplitHostPort(p.cfg.natsListen) // checked with the flags
 	if isWildcard(host) {
@@ -278,7 +289,7 @@ func (p *process) openLocal(ctx context.Context, plan natsAddresses) error {
 	address := net.JoinHostPort(host, p.natsPort())
 	if plan.relayed != "" {
 		relayed, err := p.openRelay(ctx)
-		if err != nil && !p.cfg.public.localGiven {
+		if err != nil && !p.cfg.public.localGiven { // the default address may belong to another site on this host
 			p.log.Warn("commands at this host need --nats-url and --creds, unless --nats-listen names a free address", "error", err)
 			return nil
 		} else if err != nil {
@@ -326,7 +337,7 @@ func (p *process) ownEndpoint() api.Endpoint {
 	return api.Endpoint{URL: address, Auth: true, Authority: p.creds.authority.PEM()}
 }
 
-// withTLS gives the addresses of a list the scheme with which clients insist on TLS.
+// withTLS replaces nats:// by tls:// in a comma-separated list of URLs, so that clients insist on TLS.
 func withTLS(list string) string {
 	all := peers.Addresses(list)
 	for i, address := range all {
@@ -337,8 +348,9 @@ func withTLS(list string) string {
 	return strings.Join(all, ",")
 }
 
-// endpoint returns how other hosts reach this process's NATS server. A process without an embedded server asks the process
-// that embeds it, which knows an endpoint only if it runs with --listen.
+// endpoint returns how other hosts reach this process's NATS server. A process without an embedded server asks the
+// process that embeds the server, which knows the answer only if it runs with --listen. Without an answer, the result
+// is derived from --advertise or --nats-url.
 func (p *process) endpoint(ctx context.Context) api.Endpoint {
 	if p.nats != nil {
 		return p.ownEndpoint()

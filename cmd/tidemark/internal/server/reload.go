@@ -45,7 +45,9 @@ func (e ConfigError) Error() string {
 	return e.File + " is not valid: the node's log says why, and so does `tidemark config check` there"
 }
 
-// openRepositories returns the repositories of the process. A wrong file in the folder does not keep a site from starting.
+// openRepositories returns the backup repositories of the process, which come from --backup-repo and from the files in
+// the data folder's subfolder of repositories. An invalid file in that subfolder does not keep the site from starting.
+// A process that hosts no directories gets no repositories.
 func (cfg *Config) openRepositories(log *slog.Logger) *backup.Repositories {
 	l := &repoLoader{
 		configured: cfg.BackupRepos, folder: filepath.Join(cfg.data, hints.RepositoriesFolder), log: log,
@@ -70,8 +72,9 @@ func (l *repoLoader) add(name string, file *repoFile) {
 	l.into.Add(backup.NewRepository(name, file.access))
 }
 
-// load implements [backup.Repositories].Load. It returns the problems by repository, and under "" those of no single
-// repository. A wrong file changes nothing, and does not hold up the others.
+// load reads the settings of the backup repositories again, and adds the repositories that are new. It implements
+// [backup.Repositories].Load. It returns the problems by the repository's name, and under "" the problems that concern
+// no single repository. An invalid file changes nothing, and does not keep the other files from being loaded.
 func (l *repoLoader) load() map[string]string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -100,8 +103,9 @@ func (l *repoLoader) load() map[string]string {
 	return problems
 }
 
-// adopt adds the repository called name, whose file must be the only one among paths. If the repository is known already
-// and mayMove is set, it uses that file from now on.
+// adopt adds the backup repository with the given name, unless it is known already. paths are the files that describe
+// the repository, and adopt fails unless they are all the same, valid file. If the repository is known and mayMove is
+// set, the repository reads its settings from this file from now on.
 func (l *repoLoader) adopt(name string, paths []string, mayMove bool) error {
 	paths = slices.CompactFunc(paths, isSameFile)
 	if len(paths) > 1 {
@@ -126,8 +130,8 @@ func isSameFile(a, b string) bool {
 	return errA == nil && errB == nil && os.SameFile(one, other)
 }
 
-// paths returns the files that describe each repository, from the configuration and from the folder. After an error it
-// still returns those that it has found.
+// paths returns the files that describe each backup repository, by the repository's name. They come from --backup-repo
+// and from the folder of repositories. With an error, paths still returns the files that it has found.
 func (l *repoLoader) paths() (map[string][]string, error) {
 	paths := map[string][]string{}
 	given, readErr := l.configured()
@@ -157,8 +161,8 @@ func (l *repoLoader) paths() (map[string][]string, error) {
 	return paths, errors.Join(readErr, parseErr, err)
 }
 
-// reloadOnHangup reloads the repositories at each SIGHUP until ctx ends. If the signal means that the process has lost its
-// terminal, it stops the process instead.
+// reloadOnHangup starts a goroutine that reloads the backup repositories at each SIGHUP, until ctx ends. The kernel
+// also sends SIGHUP when the process loses its terminal. In that case, the goroutine stops the process instead.
 func (p *process) reloadOnHangup(ctx context.Context) {
 	hasTerminal := func() bool { return slices.ContainsFunc([]int{0, 1, 2}, term.IsTerminal) }
 	attached := hasTerminal() && !signal.Ignored(syscall.SIGHUP) // nohup ignores the signal

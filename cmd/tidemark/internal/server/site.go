@@ -27,9 +27,10 @@ import (
 	"tidemark/services/journal"
 )
 
-// checkMounted refuses to create a site in a folder that, according to the guestbook, has held one: the folder is
-// probably a bare mount point. It skips the check with an external NATS server or a cluster, where an empty folder is
-// how a node's disk is replaced.
+// checkMounted refuses to create a new site in a data folder that has held a site before, because such a folder is
+// probably the mount point of a volume that is not mounted. The evidence is the guestbook, a file outside the data
+// folder in which a site records its users. The check is skipped with --new-site. It is also skipped with an external
+// NATS server or in a cluster, where an empty folder is the normal state of a node whose disk was replaced.
 func (p *process) checkMounted(context.Context) error {
 	if p.cfg.newSite || p.cfg.NATSURL != "" || p.cfg.natsCluster() != nil {
 		return nil
@@ -50,9 +51,10 @@ func (p *process) checkMounted(context.Context) error {
 	return nil
 }
 
-// examine sets p.evidence to what the data folder records about its site. It checks that the streams exist before the
-// embedded NATS server starts, because the server would recreate their folder where a volume should be mounted or a
-// backup restored. A cluster node may store none of the streams, so joinSite checks the cluster instead.
+// examine sets p.evidence to what the data folder records about its site. If the folder has belonged to a site, examine
+// fails unless the site's streams exist. It checks this before the embedded NATS server starts, because the server
+// would create an empty folder for the streams in the place where the operator should mount a volume or restore a
+// backup. The streams of an external server or of a cluster need not be in this folder, so joinSite checks those later.
 func (p *process) examine(context.Context) error {
 	if p.cfg.NATSURL == "" {
 		if err := natsd.Settle(natsd.Config{Dir: p.natsDir(), Log: p.log}); err != nil {
@@ -103,8 +105,9 @@ func (p *process) joinSite(ctx context.Context) (site.Site, error) {
 	return identity, site.Remember(p.cfg.data, identity, p.cfg.hostsDirectories())
 }
 
-// startAndRepair starts the embedded NATS server. It rebuilds streams with unreadable messages before any service reads
-// them, if that needs no confirmation from the operator.
+// startAndRepair starts the embedded NATS server. If the server runs alone and some of its streams have unreadable
+// messages, startAndRepair rebuilds those streams before any service reads them. It fails instead if a rebuild needs
+// the operator's confirmation. data is the node's data folder.
 func startAndRepair(ctx context.Context, cfg natsd.Config, data string) (*natsd.Server, error) {
 	server, err := natsd.Start(ctx, cfg)
 	if err != nil {
@@ -139,8 +142,8 @@ func stopOnError(server *natsd.Server, err error) (*natsd.Server, error) {
 	return server, nil
 }
 
-// growAndStart starts the embedded NATS server. If a cluster is configured and the node has run alone, it first grows
-// the node's store into the cluster.
+// growAndStart starts the embedded NATS server. If a cluster is configured and the node has run alone so far, it first
+// converts the node's streams into replicated streams of the cluster. data is the node's data folder.
 func growAndStart(ctx context.Context, cfg natsd.Config, data string) (*natsd.Server, error) {
 	start := func(ctx context.Context, cfg natsd.Config) (*natsd.Server, error) {
 		return startAndRepair(ctx, cfg, data)
@@ -166,10 +169,12 @@ func (p *process) awaitSite(ctx context.Context) error {
 // rollCallTimeout is how long a starting process listens for another process with its node name.
 const rollCallTimeout = 500 * time.Millisecond
 
-// checkNodeName sets p.dataID, and fails if a process with another data folder is using this node's name. The site
-// treats the newest process of a name as the node, and would assign the other's directories to this one, which has none
-// of their data. The check is skipped if this process embeds the only NATS server, because no other process can be
-// connected yet, or if it hosts no directories.
+// checkNodeName sets p.dataID, the ID of the data folder. It fails if a process with another data folder is running
+// under this node's name. The site treats the newest process with a name as that node. It would therefore assign the
+// other process's directories to this process, which has none of their data.
+//
+// The check is skipped if this process hosts no directories. It is also skipped if this process embeds the site's only
+// NATS server, because no other process can be connected yet.
 func (p *process) checkNodeName(ctx context.Context) error {
 	var err error
 	if p.dataID, err = site.DataID(p.cfg.data); err != nil {
@@ -225,9 +230,10 @@ const (
 	directoryStatusTimeout = time.Second
 )
 
-// awaitDirectories waits until the directories that this node hosted before it stopped are served again or have failed,
-// for at most Timeouts.Directories. It closes primariesReady as soon as only replicas are left, because a replica
-// blocks no writer. Without a policy service no directories are assigned, so it returns at once.
+// awaitDirectories waits until the directories that this node hosted before it stopped are served again or have failed.
+// It waits for at most Timeouts.Directories. It closes p.primariesReady as soon as only replicas are pending, because
+// no writer waits for a replica. If the site's directories cannot be listed, for example because no policy service runs
+// to assign them, it returns at once.
 func (p *process) awaitDirectories(ctx context.Context) {
 	ready := sync.OnceFunc(func() { close(p.primariesReady) })
 	defer ready()
@@ -256,14 +262,15 @@ func (p *process) awaitDirectories(ctx context.Context) {
 	}
 }
 
-// isSettled reports whether this node has no more startup work for a directory.
+// isSettled reports whether this process has no more startup work for a directory. That is so if the directory is
+// served, has failed, or is to be hosted by another node or process.
 func (p *process) isSettled(ctx context.Context, d api.Directory) bool {
 	elsewhere := d.Node != "" && d.Node != p.node.Name
 	runsService := slices.Contains(p.cfg.services, events.ServiceOf(d.Role))
 	if elsewhere || d.Error != "" || !runsService {
 		return true
 	}
-	if d.State != overview.Mapped {
+	if d.State != overview.Mapped { // the directory is not at its assigned node yet
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, directoryStatusTimeout)

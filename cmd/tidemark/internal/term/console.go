@@ -48,11 +48,14 @@ func (c *Console) Show(result any, fill func(t *Table)) error {
 	return c.show(result, fill, c.Redirect)
 }
 
-// ShowVerbatim is [Console.Show] for a result with users' own text, in which a command is not advice.
+// ShowVerbatim is like [Console.Show], but does not complete the commands that the result quotes. It is for a result
+// that contains users' own text, which must be printed unchanged.
 func (c *Console) ShowVerbatim(result any, fill func(t *Table)) error {
 	return c.show(result, fill, nil)
 }
 
+// show prints a result as JSON, or as the table that fill writes. redirect, if not nil, completes the commands that the
+// result quotes. If c.Record is set, show stores the result there instead of printing it.
 func (c *Console) show(result any, fill func(t *Table), redirect func(string) string) error {
 	if c.Record != nil {
 		c.Record.Result = result
@@ -98,7 +101,8 @@ func (c *Console) ShowDone(what, name string) error {
 	return c.Show(map[string]string{what: name}, func(t *Table) { t.Row(strings.ReplaceAll(what, "_", " ") + " " + name) })
 }
 
-// Infof prints a message for the user, unless the format is JSON. It is safe for concurrent use.
+// Infof prints a message for the user, unless the format is JSON. If c.Record is set, it stores the message there
+// instead. It is safe for concurrent use.
 func (c *Console) Infof(format string, args ...any) {
 	if c.Record != nil {
 		c.mu.Lock()
@@ -113,7 +117,8 @@ func (c *Console) Infof(format string, args ...any) {
 	}
 }
 
-// Warn prints each warning on a line. It does so with JSON too, so that scripts do not miss them.
+// Warn prints each warning on a line, even if the format is JSON, so that scripts do not miss warnings. If c.Record is
+// set, it stores the warnings there instead.
 func (c *Console) Warn(warnings ...string) {
 	if c.Record != nil {
 		c.mu.Lock()

@@ -14,7 +14,8 @@ type Record struct {
 	Warnings []string
 }
 
-// Cells returns the rows that fill writes before its first line of text or gap.
+// Cells returns the cells of the first table that fill writes, without printing anything. That table ends at the first
+// line of plain text or empty line.
 func Cells(fill func(*Table)) [][]string {
 	t := NewTable(io.Discard, 0)
 	t.recording = true
@@ -30,7 +31,9 @@ type Merged struct {
 	rows    []map[string]string
 }
 
-// Add adds the rows of one thing, and at least one. lead has the cells of [Merged.Lead], of which the first is its name.
+// Add adds the table that a command printed about one thing, such as an image, to the combined table. An empty table
+// still adds one row. lead has the cells that begin each added row, one for each column of [Merged.Lead]. Its first
+// cell is the thing's name.
 func (m *Merged) Add(table [][]string, lead ...string) {
 	header, rows := asList(table)
 	if len(rows) == 0 {
@@ -70,8 +73,9 @@ func (m *Merged) Fill(t *Table) {
 	}
 }
 
-// asList gives a header to each shape of table that commands print: sentences, keys with their values, or a list. Keys
-// become columns, with their values as the only row.
+// asList converts any table that a command prints into a header and rows. A list has that form already. Sentences
+// become one column, DETAIL. In a table of keys and values, the keys become the header, and the values become the only
+// row.
 func asList(table [][]string) (header []string, rows [][]string) {
 	switch {
 	case len(table) == 0:

@@ -13,7 +13,9 @@ var (
 	adviceKey = regexp.MustCompile(`^(do|advice|commands?|message|error|reason|resolve|description|needed|pending)$`)
 )
 
-// redirectJSON applies redirect to the advice in indented JSON. Working on the text keeps the order of the keys.
+// redirectJSON completes the tidemark commands that are quoted in indented JSON, so that the user can paste them. It
+// applies redirect to each string that mentions such a command, but only under the keys that hold messages or advice.
+// It edits the text instead of decoding it, which keeps the order of the keys.
 func redirectJSON(text string, redirect func(string) string) string {
 	if !strings.Contains(text, "tidemark ") {
 		return text

@@ -23,8 +23,9 @@ var (
 	listItem   = regexp.MustCompile(`^(-|\d+\.) `)
 )
 
-// wrap breaks text between words. The first line begins with first, and the others with indent. A word that is longer
-// than a line gets one of its own, and is left to the terminal, which keeps it in one piece when it is copied.
+// wrap breaks text between words into lines of at most width columns. The first line begins with the prefix first, and
+// the other lines with indent. A quoted span or a tidemark command counts as one word. A word that is longer than a
+// line gets a line of its own and is not broken, so that it stays in one piece when it is copied from the terminal.
 func wrap(text, first, indent string, width int) string {
 	var out strings.Builder
 	line, empty := first, true
@@ -92,7 +93,8 @@ func wrapHelp(text string, width int) string {
 	return strings.Join(out, "\n")
 }
 
-// wrapList wraps indented lines: names with descriptions, or code with comments.
+// wrapList wraps a block of indented lines of a help text to a width. The lines are either names of flags or commands
+// with their descriptions, or examples with comments. Only descriptions and comments are wrapped.
 func wrapList(lines []string, width int) (out []string) {
 	column := 0 // of the descriptions; a single space may follow the longest name
 	for _, line := range lines {
