@@ -432,10 +432,10 @@ func (st *Store) planChange(c *change, at stamp, before []events.Position) error
 
 // executePlan writes the collected changes of data (the plan) to the images' files, and empties the plan.
 //
-// At the owner, the changes were staged: readers already see them from memory, so the order of the writes is invisible.
-// At a replica or a standby they were not staged, so a reader could see a later change of one object before an earlier
-// change of another. In that case executePlan locks all images of the plan, so that the whole plan becomes visible at
-// once. Either way, readers see each block change at most once.
+// If the changes were staged, readers already see them from memory, so the order of the writes is invisible. If they
+// were not, as in a replay or on a follower, a reader could see a later change of one object before an earlier change
+// of another. In that case executePlan locks all images of the plan, so that the whole plan becomes visible at once.
+// Either way, readers see each block change at most once.
 func (st *Store) executePlan() error {
 	p := &st.plan
 	if len(p.spans) == 0 {

@@ -119,9 +119,9 @@ func (in *Integrity) run(e *examination) error {
 }
 
 // readChecksums creates the result for each examined block from its stored checksum, before any data are read. A block
-// is bad if its checksum is unreadable, or if it is already known as damaged. It is unproven if the metadata say that
-// its checksum is unreliable or provisional. Otherwise it is bad if its checksum is missing or is the mark for bad
-// blocks, and else it counts as good for now.
+// is bad if its checksum is unreadable or is the mark for bad blocks, or if it is already known as damaged. Any other
+// block is unproven if the metadata say that its checksum is unreliable, or if it has a provisional checksum. Otherwise
+// it is bad if its checksum is missing, and else it counts as good for now.
 func (e *examination) readChecksums() error {
 	e.results = make([]examined, 0, e.blocks.Count())
 	var page [checksumsPerPage]Checksum

@@ -162,8 +162,8 @@ func (l *layer) readForPatch(index, from, to uint64, p []byte) (BlockCheck, erro
 	if cause == nil {
 		return checks[0], err
 	}
-	// l.interrupted is set only if l was being written at the time of the crash. A layer that replay has created lacks
-	// the flag, and by then all writes to the layers below it have been repeated.
+	// l's flag is tested as well as the holder's. A layer that replay has created lacks the flag, and by then replay has
+	// repeated all writes to the layers below it.
 	if l.interrupted.Load() && holder.mayBeTorn(index, block, checks[0]) && !l.isMarkedBad(index, block) {
 		return BlockCheck{State: BlockUnproven}, nil
 	}

@@ -139,7 +139,8 @@ func (r *Reader) withView(v View, index uint64, f func(l *layer) error) error {
 
 // ReadBlocks atomically reads an object's version, and those of its blocks that are set in the bitmap wanted, as an
 // image or a snapshot shows them. It ignores entries that are logged but not yet applied. It fails with [ErrNotFound]
-// for an unknown view, with [fault.Usage] for blocks outside the view, and with a [*BadBlockError] for bad blocks.
+// for an unknown view, with [fault.Usage] for blocks outside the view, and with a [*BadBlockError] for bad blocks. The
+// caveat about crashes at [Reader.CopyObject] applies here too.
 func (r *Reader) ReadBlocks(v View, index uint64, wanted []uint64) (ObjectCopy, error) {
 	out := ObjectCopy{AtLeast: r.progress.currentApplied().Position, Blocks: wanted}
 	err := r.withView(v, index, func(l *layer) error {

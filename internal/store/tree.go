@@ -95,7 +95,7 @@ func newHolderTree(cat *catalogue) *holderTree {
 
 // addHolders records for each referenced layer what references it: a trash entry, a restore point, an image or a
 // snapshot. Only one is recorded for a layer. They are added in this order, so that a later kind replaces an earlier
-// one, because other copies are more likely to have the same content under the later kind.
+// one, because it is the better name between copies: see holderKind.
 func (t *holderTree) addHolders(cat *catalogue) {
 	for _, gone := range cat.trash.images {
 		l := gone.Content.layer

@@ -230,9 +230,9 @@ type Tick struct {
 }
 
 // Advance tells the vault that the running time t.Elapsed has passed, and stores the result durably. If anything has
-// changed since the vault's last restore point, it sets a new one when t.Interval is over, or at once if the vault no
-// longer follows its replica (t.Current is false). Such a periodic point also earns credits, which pay for the extra
-// points that are set before removals.
+// changed since the vault's last restore point, it sets a new one at the last tick before t.Interval is over, or at
+// once if the vault no longer follows its replica (t.Current is false). It sets none while the store is recovering. A
+// point that is due by the interval also earns credits, which pay for the extra points that are set before removals.
 //
 // Advance drops the points that have expired, but never the newest one. expired is true if the whole vault has expired,
 // because it has not followed its replica for longer than points are kept.
@@ -404,9 +404,9 @@ func (v *Vault) beforeWrite(image events.ImageID, at stamp) {
 // beforeEntry is called before the vault applies an entry that is not a change of data, when all earlier writes are in
 // the files. If the entry would destroy content that no retained point has, it first sets a point.
 //
-// Each such point costs one of the vault's credits, so that the primary cannot force it to keep any number of layers.
-// The removal of a scheduled snapshot is routine, and gets a point only while most credits are left. beforeEntry also
-// notes when the last change to an image has arrived.
+// Each such point costs one of the vault's credits, and none is set without a credit. So the primary cannot force the
+// vault to keep an unlimited number of layers. The removal of a scheduled snapshot is routine, and gets a point only
+// while most credits are left. beforeEntry also notes when the last change to an image has arrived.
 func (v *Vault) beforeEntry(e events.Event, at stamp) {
 	intent := v.store.operations.intentOf(e)
 	removes, loses := v.weigh(intent)

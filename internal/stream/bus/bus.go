@@ -209,8 +209,9 @@ func connectOptions(cfg Config) ([]nats.Option, error) {
 		}
 		opts = append(opts, keys.Trusting(trust))
 	} else if cfg.Creds != "" {
-		// Without a CA, trust the site's certificate next to the credentials file. TLS is required even on loopback:
-		// another local user could listen on the port, and relay our signed login to the real server.
+		// Without a CA, trust the site's certificate authority if its file lies next to the credentials. TLS is then
+		// required even on loopback: another local user could listen on the port, and relay our signed login to the real
+		// server.
 		trust, err := certificate.Beside(cfg.Creds)
 		if err != nil {
 			return nil, err

@@ -125,8 +125,8 @@ type bounds struct {
 	stretched      bool   // the stream may exceed the sum by stretchBytes
 }
 
-// bounds returns the components of the stream's byte limit at the server. Their total always exceeds what the log holds
-// now by a reserve, so that even an overfull log accepts a claim.
+// bounds returns the components of the stream's byte limit at the server. If there is a limit, their total exceeds what
+// the log holds now by at least a reserve, so that even an overfull log accepts a claim.
 func (l *Log) bounds(limit, granted uint64, stretched bool) bounds {
 	return bounds{limit: limit, granted: granted, least: l.held.Load() + diskspace.JournalReserve(limit), stretched: stretched}
 }

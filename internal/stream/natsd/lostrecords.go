@@ -90,8 +90,9 @@ func (all roll) goals(self report) jsfile.LogEnds {
 // exposed returns the Raft groups in which it is not yet safe for the member self to vote. self may have acknowledged
 // records that it has since lost, and its vote could then elect a leader that lacks a committed entry.
 //
-// Each group has a goal, the latest log end that the other members reported. The group is safe once a majority of other
-// members has reached the goal, or self's own undamaged log has, or the group no longer exists.
+// A group gets a goal, the latest log end of the other members, once enough of them have replied. The group is safe
+// once other members that form a majority of the group have reached the goal, or self's own log has and its store is
+// not damaged, or the group no longer exists.
 func (all roll) exposed(self report) []string {
 	census := all.count(self)
 	goals := all.goals(self)
@@ -277,8 +278,8 @@ func (all roll) covers(r report) bool {
 }
 
 // replaces reports whether the member self may give up its damaged copy of one Raft group, because the other members
-// have every committed entry of that group. That is certain if another member's log reaches as far as the damaged log
-// did, or if a majority of the group has intact logs. Those members may be damaged in other groups.
+// have every committed entry of that group. That is certain if another member's log is not suspect and reaches as far
+// as the damaged log did, or if a majority of the group has intact logs. Those members may be damaged in other groups.
 func (all roll) replaces(self report, group string) bool {
 	whole := 0       // logs that are neither suspect nor torn
 	covered := false // a log that is not suspect reaches as far as the damaged one did

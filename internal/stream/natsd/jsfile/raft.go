@@ -184,7 +184,8 @@ func (r *raftReader) entries(in *fields) error {
 
 // operation decodes the stream operation in one Raft entry; op is its type and b its content. A message goes to
 // r.deliver, but the messages of an atomic batch are held back until the batch is committed. A purge goes to r.purged,
-// if that is set. Other operations are ignored.
+// if that is set. Other operations are ignored. A rescue needs only the messages, not even the purges, because the
+// owner of a journal trims it again.
 func (r *raftReader) operation(op byte, b []byte) error {
 	in := &fields{rest: b}
 	complete := op != opBatchMessage
