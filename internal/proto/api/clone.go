@@ -24,8 +24,9 @@ type CloneImageRequest struct {
 	Bandwidth uint64            `json:"bandwidth,omitempty"` // of a copy, in bytes per second; 0: no limit
 }
 
-// Repeats reports whether a request repeats the one that has made an image: it asks for some metadata, and the image has all
-// of them.
+// Repeats reports whether a request to clone an image is a repetition of the request that made an existing image. asked
+// is the request's metadata, and has is the image's. It is a repetition if asked is not empty, and the image has every
+// key of asked with the same value.
 func Repeats(asked, has map[string]string) bool {
 	for key, value := range asked {
 		if got, ok := has[key]; !ok || got != value {

@@ -70,7 +70,8 @@ type ContentRequest struct {
 	ByteRange
 }
 
-// ReadContent sends a [ContentRead] to the host of a directory.
+// ReadContent reads a range of an image or a snapshot from the host of its directory. The range may be at most
+// [ContentReadMax] bytes long.
 func ReadContent(ctx context.Context, to Target, r ContentRequest) (data []byte, err error) {
 	send := func(ctx context.Context, nc *nats.Conn, subject string, _ rpc.Options) error {
 		series, err := rpc.CallSeries(nc, subject, r)
@@ -94,8 +95,9 @@ type DataMap struct {
 	Next uint64      `json:"next"` // the next offset to request; the range's end if nothing is left
 }
 
-// EachRead calls read, in ascending order, with ranges that cover the content's data, and each fit a [ContentRead]. They
-// may include holes of up to gapBytesMax. ask sends a [ContentMap], and name is for errors.
+// EachRead calls read, in ascending order, with ranges that together cover all data of an image or snapshot. Each range
+// is short enough for one [ContentRead]. Holes are skipped, but a range may span holes of up to gapBytesMax. ask must
+// send a [ContentMap], which tells where the data is. name is the image's name for error messages.
 func (c Content) EachRead(name string, gapBytesMax uint64, ask func(ContentRequest) (DataMap, error), read func(ByteRange) error) error {
 	for at := uint64(0); at < c.Size; {
 		m, err := ask(ContentRequest{c.Name, ByteRange{Offset: at, Length: c.Size - at}})
@@ -115,7 +117,8 @@ func (c Content) EachRead(name string, gapBytesMax uint64, ask func(ContentReque
 	return nil
 }
 
-// planReads returns the reads that cover ranges of data. It joins those that are close, and splits long ones.
+// planReads returns the reads that cover the ascending ranges in data. It joins ranges that are at most gapBytesMax
+// apart, and splits long ranges, so that no read exceeds [ContentReadMax].
 func planReads(data []ByteRange, gapBytesMax uint64) (reads []ByteRange) {
 	for _, r := range data {
 		if len(reads) > 0 {

@@ -17,12 +17,15 @@ var MirrorKeep = ofSite[events.DirectoryName, Directory]("mirror.keep", rpc.Take
 // RemovedMax is how many histories [SharedFilter].Removed may name, so that the reply fits into one message.
 const RemovedMax = 256
 
-// RemovedAt asks a peer which of some histories their primaries have removed. An earlier release knows of none.
+// RemovedAt asks a peer which directories it knows to have been removed by their primaries. Each of the histories
+// identifies one directory to ask about. A peer of an earlier release reports no removals.
 func RemovedAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, histories ...string) ([]SharedDirectory, error) {
 	return Removals(ctx, ToSite(nc), SharedFilter{Pool: peer.PoolThere(), Removed: histories})
 }
 
-// Removals is [RemovedAt] for any site, and for a filter with any number of histories.
+// Removals asks a site which of the directories in f.Removed, identified by their histories, were removed by their
+// primaries. It splits a long list into several requests, and drops invalid replies. A site of an earlier release
+// refuses the request, which counts as no removals.
 func Removals(ctx context.Context, site Target, f SharedFilter) (all []SharedDirectory, _ error) {
 	for chunk := range slices.Chunk(f.Removed, RemovedMax) {
 		f.Removed = chunk
@@ -36,8 +39,10 @@ func Removals(ctx context.Context, site Target, f SharedFilter) (all []SharedDir
 	return slices.DeleteFunc(all, invalid), nil
 }
 
-// RemovalAmong returns the removal of the replaced primary's history among those that a site has recorded, or nil. A record
-// may be from an earlier outage if that site has a copy again, or if another site has made it. Then the times decide.
+// RemovalAmong returns the record that a replaced primary's directory was removed since the fail-over r, or nil.
+// history identifies the directory. removals are the records of one other site, and hasCopy says whether that site has
+// a copy of the directory again. A record may be left from before this fail-over if the site has a copy again, or if
+// the directory was not removed by the successor r.By. Such a record counts only if it is not older than the fail-over.
 func (r *Replacement) RemovalAmong(removals []SharedDirectory, history string, hasCopy bool) *events.DirectoryEnd {
 	found, _ := lists.Find(removals, func(d SharedDirectory) bool {
 		if d.History != history {
@@ -56,14 +61,16 @@ type Namesake struct {
 	Theirs SplitSide `json:"theirs"`
 }
 
-// WholeSide describes a site's copy as one side of a [Namesake], in which all its data differ. caller is as in
-// [HistoryRequest].Site.
+// WholeSide describes a site's copy of a directory for the comparison with its namesake. The two have no common
+// history, so the result counts all data of the copy. host reaches that copy, site is the name of its site, and caller
+// is the UUID of the site that asks.
 func WholeSide(ctx context.Context, host Target, site, caller string) (SplitSide, error) {
 	return wholeSide(ctx, host, site, HistoryRequest{Site: caller, Below: 1, Changed: true})
 }
 
-// WholeSideAfter is [WholeSide] without the host's scan of all its objects. It takes what only a scan finds from scanned, an
-// earlier result. If the history has gone on since, the time of the last write is only a bound.
+// WholeSideAfter refreshes scanned, an earlier result of [WholeSide], without making the host scan all its objects
+// again. The number of objects and the times of the writes need that scan, so they are taken from scanned. If the
+// journal has advanced since then, the time of its last entry serves as an upper bound for the last write.
 func WholeSideAfter(ctx context.Context, host Target, caller string, scanned SplitSide) (SplitSide, error) {
 	side, err := wholeSide(ctx, host, scanned.Site, HistoryRequest{Site: caller, Below: 1, Changed: true, Since: AfterAll})
 	bound := side.Writes
@@ -76,7 +83,9 @@ func WholeSideAfter(ctx context.Context, host Target, caller string, scanned Spl
 	return side, err
 }
 
-// wholeSide builds a side from the host's status and from its answer to a request for its history.
+// wholeSide describes all of a site's copy of a directory as one side of a comparison with its namesake. It combines
+// the host's status with the host's answer to r. If r.Since is [AfterAll], the host does not scan its objects, and the
+// time of the journal's end stands in for that of the last write.
 func wholeSide(ctx context.Context, host Target, site string, r HistoryRequest) (SplitSide, error) {
 	status, err := DirectoryStatus.Call(ctx, host, Nothing{})
 	if err != nil {
@@ -91,10 +100,10 @@ func wholeSide(ctx context.Context, host Target, site string, r HistoryRequest) 
 		End: h.End.Position, Entries: h.End.Entries, Bytes: h.End.Bytes, Objects: h.Objects, Writes: h.Writes,
 		Users: h.Users, UsersKnown: h.UsersKnown || status.Replaced != nil,
 	}
-	if status.Contents != nil { // the journal also counts what was overwritten
+	if status.Contents != nil { // the journal also counts overwritten data, so the size of the images is an upper bound
 		side.Bytes = min(side.Bytes, status.Contents.Size)
 	}
-	if stored := status.Scrub; stored != nil { // the journal does not count what came as a clone or a parcel
+	if stored := status.Scrub; stored != nil { // the journal misses clones and parcels, so the stored bytes are a lower bound
 		side.Bytes = max(side.Bytes, stored.ProvenBytes+stored.UnprovenBytes)
 	}
 	return side, err
@@ -109,7 +118,9 @@ const (
 	Newer Order = "newer" // the reverse
 )
 
-// OrderOf orders two namesakes by the removals that their sites have recorded. Clocks could be wrong, so it uses none.
+// OrderOf returns whether the namesake there is older or newer than the directory here, or "" if that is unknown. A
+// directory is the older if the other site has recorded its removal, and not the other way round. OrderOf does not
+// compare times, because the sites' clocks could be wrong.
 func OrderOf(here, there SharedDirectory) Order {
 	thereIsOlder := slices.Contains(here.RemovedHistories, there.History)
 	hereIsOlder := slices.Contains(there.RemovedHistories, here.History)

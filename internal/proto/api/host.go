@@ -82,13 +82,14 @@ const (
 // HostSubjects matches every request about a directory.
 const HostSubjects = "tidemark.api.holder.>"
 
-// SeatSubject returns the subject of a request to the host of one seat. Hosts that shared a subject would get each
-// other's requests.
+// SeatSubject returns the subject of a request to the host of one seat. Each seat has its own subjects, because hosts
+// that shared a subject would get each other's requests.
 func SeatSubject(seat events.SeatID, request Declaration) string {
 	return "tidemark.api.holder." + seat.Token() + "." + request.spec().Name
 }
 
-// AtSeat returns a directory's handlers, moved from the owner's subjects to those of a seat.
+// AtSeat returns a copy of a directory's handlers that listen at the subjects of a seat instead of the owner's
+// subjects. A seat without a node is the owner's seat, so its handlers stay as they are.
 func AtSeat(seat events.SeatID, handlers []rpc.Handler) []rpc.Handler {
 	owners := HostSubject(seat.Directory, Pattern(""))
 	moved := slices.Clone(handlers)

@@ -203,7 +203,7 @@ func (r JournalSetRequest) Check() error {
 			continue
 		}
 		value := *bound.value
-		if value == 0 || (bound.canBeOff && value < 0) {
+		if value == 0 || (bound.canBeOff && value < 0) { // zero restores the node's default
 			continue
 		}
 		if value < bound.min || value > bound.max {
@@ -229,7 +229,8 @@ type JournalSettings struct {
 	At              events.Instant     `json:"at"`                         // of the last change; 0: there was none
 }
 
-// JournalSettingsOf describes settings.
+// JournalSettingsOf converts a journal's stored settings to the form of a reply. In the fact f, zero means unset and a
+// negative value means disabled. In the reply, nil means unset and zero means disabled.
 func JournalSettingsOf(f events.JournalConfigured) JournalSettings {
 	s := JournalSettings{
 		Directory: f.Directory, At: f.At,
@@ -247,7 +248,8 @@ func JournalSettingsOf(f events.JournalConfigured) JournalSettings {
 	return s
 }
 
-// setting returns a setting's value: nil if it is unset, and 0 if it is disabled.
+// setting converts a stored setting for a reply. Zero, which means unset, becomes nil. A negative value, which means
+// disabled, becomes 0.
 func setting(v int64) *int64 {
 	if v == 0 {
 		return nil
@@ -256,7 +258,8 @@ func setting(v int64) *int64 {
 	return &v
 }
 
-// seconds is [setting] for a duration.
+// seconds converts a stored duration to seconds for a reply. Zero, which means unset, becomes nil. A negative value,
+// which means disabled, becomes 0.
 func seconds(d time.Duration) *float64 {
 	v := setting(int64(d))
 	if v == nil {

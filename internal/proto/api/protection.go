@@ -2,7 +2,7 @@ package api
 
 import "tidemark/events"
 
-// Protection sums up from what some directories of a pool could be recovered.
+// Protection sums up how well some directories of a pool are protected by replicas, snapshots and backups.
 type Protection struct {
 	Directories int `json:"directories"`
 	Primaries   int `json:"primaries"` // those that are primary at this site
@@ -34,7 +34,8 @@ type Coverage struct {
 	OldestSeconds float64 `json:"oldest_age_seconds"`
 }
 
-// Plus returns the coverage of the directories of both.
+// Plus returns the sum of two coverages. It adds the counts of directories, and keeps as Oldest the protected directory
+// that would lose the most writes.
 func (c Coverage) Plus(d Coverage) Coverage {
 	// Of two that are equally old, the first name counts, so that the order of the sum does not matter.
 	older := d.OldestSeconds > c.OldestSeconds || (d.OldestSeconds == c.OldestSeconds && d.Oldest < c.Oldest)
@@ -56,7 +57,7 @@ type CopyCount struct {
 	Single      int `json:"single"` // the directories that have no second copy
 }
 
-// Plus returns the count of the directories of both.
+// Plus returns the summary for the directories of c and d together. A summary of no directories does not affect Fewest.
 func (c CopyCount) Plus(d CopyCount) CopyCount {
 	if c.Directories == 0 || (d.Directories > 0 && d.Fewest < c.Fewest) {
 		c.Fewest = d.Fewest
@@ -64,7 +65,8 @@ func (c CopyCount) Plus(d CopyCount) CopyCount {
 	return CopyCount{Directories: c.Directories + d.Directories, Fewest: c.Fewest, Most: max(c.Most, d.Most), Single: c.Single + d.Single}
 }
 
-// CopyCount counts the directory's copies.
+// CopyCount returns the number of the directory's healthy copies at this site, as a summary of one directory. Soft
+// slaves and soft masters do not count. A directory without standbys has one copy, or none while it is stalled.
 func (d Directory) CopyCount() CopyCount {
 	n := 0
 	if d.Cluster != nil {

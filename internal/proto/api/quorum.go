@@ -17,8 +17,9 @@ const StaleNote = "as far as this node knows: the site has no quorum"
 // IsStale reports whether a refusal comes from a policy service without a quorum.
 func IsStale(err error) bool { return fault.ReasonOf(err) == fault.Stale }
 
-// ProbeQuorum returns nil if a policy service with a quorum answers through a connection. It resolves a name, because
-// every invited key may do that. The directory need not exist.
+// ProbeQuorum returns nil if a policy service with a quorum answers through a connection. The probe is a request to
+// resolve a directory's name, because even the most restricted invited key may send that request. The directory need
+// not exist.
 func ProbeQuorum(ctx context.Context, nc *nats.Conn) error {
 	return probeByResolve(ctx, nc, DirectoryResolve, "probe")
 }
@@ -28,7 +29,9 @@ func ProbePeerQuorum(ctx context.Context, nc *nats.Conn, pool string) error {
 	return probeByResolve(ctx, nc, SharedResolve.At(pool), pool)
 }
 
-// probeByResolve asks the connection's own server, without a detour, to resolve the root of a pool.
+// probeByResolve returns nil if a policy service with a quorum answers the request resolve for the root of a pool. "Not
+// found" is such an answer too. The probe is meant to test the connection's own NATS server, so the request is never
+// sent through another server.
 func probeByResolve(ctx context.Context, nc *nats.Conn, resolve Request[events.DirectoryName, Directory], pool string) error {
 	direct := TargetFunc(func(ctx context.Context, call Call) error {
 		call.Exchange = rpc.Query

@@ -74,7 +74,8 @@ const (
 	WrittenUnknown Written = "unknown"
 )
 
-// Sides compares the histories of a split brain or of a replaced primary. It returns nil if there is no comparison.
+// Sides returns the comparison of the two sites' histories in a split brain, or at a replaced primary. It returns nil
+// if there is no comparison.
 func (s *Status) Sides() *Split {
 	if s.Replaced != nil {
 		return s.Replaced.Sides

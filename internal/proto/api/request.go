@@ -82,6 +82,7 @@ var declared []Spec
 // All returns the requests that the program's packages declare.
 func All() []Spec { return slices.Clone(declared) }
 
+// declare adds the traits to a request's specification, registers the request for [All], and returns the specification.
 func declare(s Spec, traits []Trait) Spec {
 	for _, t := range traits {
 		s.traits |= t
@@ -137,6 +138,8 @@ func HandleShared[Body, Reply any](
 	return rpc.OnShared(r.Name, pool, f)
 }
 
+// callTarget sends the request s with a body to a target, and returns the reply. The target chooses the connection and
+// the subject, and may call send more than once.
 func callTarget[Reply any](ctx context.Context, to Target, s Spec, body any) (reply Reply, err error) {
 	send := func(ctx context.Context, nc *nats.Conn, subject string, o rpc.Options) (err error) {
 		reply, err = rpc.Call[Reply](ctx, nc, subject, body, o)
@@ -156,8 +159,9 @@ func handle[Body, Reply any](subject string, exchange rpc.Exchange, f func(conte
 // HostRequest is a request to the host of a directory. Its [Target] names the directory.
 type HostRequest[Body, Reply any] struct{ Spec }
 
-// OfHost declares a request to a host, as the value of a package's variable. One whose types this package cannot import
-// is declared beside them, and can have no role.
+// OfHost declares a request to the host of a directory. Call it only to initialise a package-level variable. If this
+// package cannot import a request's types, the request is declared in the package of those types. Such a request cannot
+// be granted to a role such as [Monitor].
 func OfHost[Body, Reply any](name string, exchange rpc.Exchange, since Release, traits ...Trait) HostRequest[Body, Reply] {
 	return HostRequest[Body, Reply]{declare(Spec{Name: name, OfHost: true, Exchange: exchange, Since: since}, traits)}
 }

@@ -26,7 +26,8 @@ type ScrubTrust struct {
 	Last  uint64 `json:"last,omitempty"`
 }
 
-// Covers reports whether the choice concerns some of the bytes of a range. t may be nil.
+// Covers reports whether the operator's choice of a trusted copy applies to any byte in a range of an image. t is nil
+// if the operator has made no choice.
 func (t *ScrubTrust) Covers(image string, offset, length uint64) bool {
 	if t == nil {
 		return false
@@ -106,7 +107,8 @@ type ScrubStatus struct {
 	Overdue bool `json:"overdue"`
 }
 
-// Repaired returns the time of the last repair that others may have to follow, or zero. s may be nil.
+// Repaired returns when a repair last changed this site's copies, or zero. Replicas and clones ask their source for it,
+// because they may have copied the bytes from before the repair. s may be nil.
 func (s *ScrubStatus) Repaired() events.Instant {
 	switch {
 	case s == nil:

@@ -27,7 +27,8 @@ type DamagedBlocks struct {
 // Links names the other nodes of a cluster, as one node's NATS server sees them.
 type Links struct {
 	Linked []string `json:"linked,omitempty"` // it has a route to them
-	// It has lost its route to the rest. The Stopped refuse connections or were removed, and the Silent do not.
+	// The server has lost its route to the remaining nodes. Stopped has those that refuse connections or were removed, and
+	// Silent has the others.
 	Stopped []string `json:"stopped,omitempty"`
 	Silent  []string `json:"silent,omitempty"`
 }

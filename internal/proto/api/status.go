@@ -163,7 +163,8 @@ type Replica struct {
 	Lag
 }
 
-// CanTakeOver reports whether a fail-over to the replica's site would get every image.
+// CanTakeOver reports whether a fail-over to the replica's site would get every image. A replica that is still being
+// copied qualifies only if it keeps its complete copy from before a resync (OldCopy).
 func (r Replica) CanTakeOver() bool {
 	copying := r.Copying || r.State == ReplicaSyncing
 	return !r.SameSite && !r.Quarantined && (r.OldCopy || !copying)
@@ -313,9 +314,9 @@ type Contents struct {
 	Images    int    `json:"images"`
 	Snapshots int    `json:"snapshots"`
 	Size      uint64 `json:"size"` // bytes, of all images as their guests see them
-	// LastSnapshot is the time of the newest snapshot of the image for which that is longest ago, and WithoutSnapshot
-	// counts the images that have none. Local images need none. Releases up to 0.3.0 send neither.
-	// The time is by the present clock, and zero if a wrong one has left it unknown.
+	// LastSnapshot is the oldest among the times of each image's newest snapshot. It is by the present clock, and is zero
+	// if a wrong clock has left it unknown. WithoutSnapshot counts the images that have no snapshot. Local images need no
+	// snapshot. Releases up to 0.3.0 send neither field.
 	LastSnapshot    events.Instant `json:"last_snapshot_time,omitempty"`
 	WithoutSnapshot int            `json:"images_without_snapshot,omitempty"`
 	// UnprotectedDisks is the start of the value of [KeyUnprotectedDisks].
@@ -373,8 +374,9 @@ type Follower struct {
 	SilentFor float64 `json:"seconds_unheard,omitempty"`
 }
 
-// ShownState returns the state that users see for a follower of a journal. The journal waits for a silent follower as
-// for any other, so its stored state remains [events.ClientConnected].
+// ShownState returns the state that users see for a follower of a journal. silentFor is the follower's silence in
+// seconds, and is zero unless that is unusually long. The stored state does not show silence: the journal waits for a
+// silent follower as for any other, so that state remains [events.ClientConnected].
 func ShownState(stored events.ClientState, silentFor float64) events.ClientState {
 	if silentFor > 0 && stored != events.ClientDisconnected {
 		return events.ClientState(ReplicaSilent)

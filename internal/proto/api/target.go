@@ -50,14 +50,16 @@ func ToHost(nc *nats.Conn, id events.DirectoryID) Route {
 // ToSeat returns the route to the host of one seat.
 func ToSeat(nc *nats.Conn, seat events.SeatID) Route { return Route{Conn: nc, Seat: seat} }
 
-// Taking returns a route on which plain requests are taken too. A declaration names the exchange that all senders of
-// the request can use, and taking needs a permission that a peer's key may lack.
+// Taking returns a route that sends even plain requests with a handshake, in which the caller lets exactly one instance
+// of the service execute the request (see [rpc.Taken]). Those requests are not declared that way, because a declaration
+// must suit all senders, and the handshake needs a permission that a peer's key may lack.
 func (r Route) Taking() Route {
 	r.taking = true
 	return r
 }
 
-// Send implements [Target].
+// Send sends a call once, to the site's service or to the host of the route's seat. After [Route.Taking], it sends a
+// plain request with the handshake that lets only one instance of the service execute it. Send implements [Target].
 func (r Route) Send(ctx context.Context, call Call) error {
 	subject := call.Request.Name
 	if call.Request.OfHost {
@@ -72,7 +74,8 @@ func (r Route) Send(ctx context.Context, call Call) error {
 	return call.send(ctx, r.Conn, subject, call.Options)
 }
 
-// Watch returns a target for long requests; see [rpc.Options].
+// Watch returns a target that passes the progress of long requests to onProgress, which may be nil. A request fails if
+// the service sends nothing for the duration silence. Zero means no such limit.
 func Watch(to Target, silence time.Duration, onProgress func(rpc.Progress)) Target {
 	return TargetFunc(func(ctx context.Context, call Call) error {
 		call.Silence = silence
@@ -81,7 +84,8 @@ func Watch(to Target, silence time.Duration, onProgress func(rpc.Progress)) Targ
 	})
 }
 
-// AsFollower returns a target for a follower's requests; see [rpc.FollowerHeader].
+// AsFollower returns a target that adds a follower's header to each request. reads is the newest revision of the
+// journal's format that the follower can read. See [rpc.FollowerHeader] for the rest of the header.
 func AsFollower(to Target, reads events.Revision) Target {
 	return TargetFunc(func(ctx context.Context, call Call) error {
 		call.Header = rpc.FollowerHeader(ctx, reads)
@@ -99,19 +103,22 @@ type Retry struct {
 	Also    func(error) bool
 }
 
-// To returns a target that repeats the calls to another.
+// To returns a target that passes each call on to the target to, and repeats the call after a temporary failure.
 func (r Retry) To(to Target) Target {
 	return TargetFunc(func(ctx context.Context, call Call) error {
 		return r.run(ctx, call.Request.Has(Repeatable), func(ctx context.Context) error { return to.Send(ctx, call) })
 	})
 }
 
-// Do repeats a step that may send any requests, so it ignores Attempt and Also.
+// Do repeats step after a temporary failure. The step may send requests that must not be executed twice, so Do ignores
+// r.Attempt and r.Also, which are only for repeatable requests.
 func (r Retry) Do(ctx context.Context, step func(context.Context) error) error {
 	return r.run(ctx, false, step)
 }
 
-// run repeats send while its error may pass, for at most r.For. repeatable says that the request may be executed twice.
+// run calls send until it succeeds, fails with an error that is not temporary, or r.For has passed. repeatable says
+// that executing the request twice does no harm. Only then does each attempt get a timeout from r.Attempt, and only
+// then may r.Also name further errors to retry.
 func (r Retry) run(ctx context.Context, repeatable bool, send func(context.Context) error) error {
 	if !repeatable {
 		r.Attempt = wait.Backoff{}
@@ -153,8 +160,9 @@ func (r Retry) mayPass(err error) bool {
 	return rpc.IsNoResponder(err) || fault.CodeOf(err) == fault.NotReady || (r.Also != nil && r.Also(err))
 }
 
-// Probe returns a target that tells a service of an earlier release from one that is not running. If no service takes a
-// request, but one answers a request that all releases serve, the error is that of tooOld.
+// Probe returns a target that distinguishes a service that is too old for a request from a service that is not running.
+// If no service listens for a request, the target sends a second request that all releases serve. If that one is
+// answered, the service runs but lacks the first request, and the call fails with the error from tooOld.
 func Probe(to Target, tooOld func() error) Target {
 	return TargetFunc(func(ctx context.Context, call Call) error {
 		err := to.Send(ctx, call)

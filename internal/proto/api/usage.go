@@ -95,7 +95,7 @@ type CopyUsage struct {
 	// Folder is relative to the data folder. It is empty for journals.
 	Folder string `json:"folder,omitempty"`
 	Space
-	// SharedBytes is what it also stands on, but counts for another directory: its source, or a clone.
+	// SharedBytes is the size of the files that this copy also uses, but that are counted for its source or for a clone.
 	SharedBytes uint64 `json:"shared_bytes,omitempty"`
 	// Linked has, by inode, the files that another copy may have too. They are not in Space. Only a host's reply has it.
 	Linked map[uint64]Space `json:"linked,omitempty"`

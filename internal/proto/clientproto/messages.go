@@ -129,9 +129,11 @@ type Soft struct {
 	Request          []byte // an encoded [events.Entry]
 }
 
-// Back returns a placeholder among the versions of a [Soft]. It stands for the version of an earlier request, whose
-// number is lower by requests. That request came on the same connection, and is above Answered. The placeholder uses
-// tag 0, which no history has.
+// Back returns a placeholder for a version that the owner has not assigned yet. A [Soft] uses it among the versions
+// that it expects. The placeholder stands for the version of an earlier request, and the argument says how many
+// requests earlier. That request must have come on the same connection, and its number must be above
+// [events.Request].Answered. The placeholder cannot be mistaken for a real position, because it uses tag 0, which no
+// history has.
 func Back(requests uint64) events.Position { return events.At(0, uint32(requests)) }
 
 // Append appends the frame.

@@ -10,8 +10,9 @@ import (
 // dismissedMax bounds the records of dismissed clients, most of which never return.
 const dismissedMax = 256
 
-// Dismissed is what remains of a client that the owner has removed, and that may still have its front log. If it
-// returns, it need not send a request again that the journal has. The record is immutable.
+// Dismissed is what the table remembers of a client that the owner has removed. The client may still have its front
+// log, the local file of its requests. If the client returns, this record spares it from resending the requests that
+// the journal already has. The record is immutable.
 type Dismissed struct {
 	ID   events.ClientID `json:"id"`
 	Line uint64          `json:"line"`
@@ -22,12 +23,15 @@ type Dismissed struct {
 	EvictedAt events.Position `json:"evicted_at,omitzero"`
 }
 
-// FindDismissed returns what remains of a client's epoch.
+// FindDismissed returns the record of a removed client. line identifies one sequence of the client's request numbers,
+// and must match too.
 func (t *Table) FindDismissed(id events.ClientID, line uint64) (_ Dismissed, found bool) {
 	return lists.Find(t.Dismissed, func(d Dismissed) bool { return d.ID == id && d.Line == line })
 }
 
-// dismiss records what remains of a client that the owner removes.
+// dismiss adds a record of a client that the owner removes, in case the client returns. The record has the number of
+// its last request, and the refusals that the client may not have received. If there are too many records, the oldest
+// are dropped.
 func (t *Table) dismiss(c *Client) {
 	d := Dismissed{ID: c.ID, Line: c.Line, Last: c.Last}
 	if c.FullyEvicted() {
@@ -42,14 +46,15 @@ func (t *Table) dismiss(c *Client) {
 	t.Dismissed = append(t.Dismissed[dropped:], d)
 }
 
-// readmit gives a client that has just joined its refusals back, if it continues at the request at which it was dismissed.
-// An owner of an older release lets it continue at another. Either way, the records of its dismissal are dropped.
+// readmit drops the dismissal records of a client that has just joined. If the client continues exactly where it was
+// dismissed, with the same sequence of requests (Line) and the same last request, it first gets back the outcomes of
+// its refused requests. An owner of an older release may let a client continue at a different request.
 func (t *Table) readmit(c *Client) {
 	if d, found := t.FindDismissed(c.ID, c.Line); found && d.Last == c.Last {
 		c.Outcomes = slices.Clone(d.Refusals)
 	}
 	t.Dismissed = slices.DeleteFunc(t.Dismissed, func(d Dismissed) bool { return d.ID == c.ID })
 	if len(t.Dismissed) == 0 {
-		t.Dismissed = nil // as after it was stored and loaded
+		t.Dismissed = nil // so that the table equals itself after it was stored and loaded
 	}
 }

@@ -110,7 +110,7 @@ func (t *Table) Empty() bool {
 	return records == 0 && !t.Recovering && t.Policy == events.ClientPolicy{}
 }
 
-// Clone returns a copy of the table. Either can be folded without affecting the other.
+// Clone returns a copy of the table. Entries can be applied to either table without affecting the other.
 func (t *Table) Clone() Table {
 	clone := *t
 	clone.Clients = maps.Clone(t.Clients)
@@ -139,7 +139,8 @@ func (c *Client) Clone() *Client {
 // FullyEvicted reports whether the client was evicted, and has no hold left.
 func (c *Client) FullyEvicted() bool { return c.Evicted && len(c.Holds) == 0 }
 
-// Valid reports whether a table from an untrusted source is safe to fold on.
+// Valid reports whether entries can safely be applied to a table from an untrusted source: each client is stored under
+// its own ID, and no list exceeds its bound.
 func (t *Table) Valid() bool {
 	for id, c := range t.Clients {
 		if c == nil || c.ID != id || len(c.Outcomes) > OutcomesMax {
@@ -176,8 +177,9 @@ func Concerns(e *events.Entry) bool {
 	return finish || e.Request.Client != 0 || e.Notice != nil
 }
 
-// Fold applies the entry at a position. An entry about an unknown client is ignored, because a copy that an older
-// release maintained for a while has missed the joins.
+// Fold updates the table with the journal entry e, which is at the given position. An entry about an unknown client is
+// ignored, because a copy that an older release maintained for a while has missed the entries with which clients
+// joined.
 func (t *Table) Fold(e *events.Entry, position events.Position) {
 	c := t.Clients[e.Request.Client]
 	version := cmp.Or(e.Version, position) // a replay keeps its old version
@@ -198,6 +200,8 @@ func (t *Table) Fold(e *events.Entry, position events.Position) {
 	}
 }
 
+// startedOperation returns the record of a client's operation whose first entry is e. The record notes the image that
+// the operation creates or orphans, because the table needs it when the operation finishes.
 func startedOperation(e *events.Entry, intent events.Event, position events.Position) *Operation {
 	o := &Operation{Started: position, Version: e.Version, Request: e.Request}
 	if created, ok := intent.(events.ImageCreated); ok {
@@ -209,7 +213,9 @@ func startedOperation(e *events.Entry, intent events.Event, position events.Posi
 	return o
 }
 
-// finishOperation completes the client request that started an operation. A failed operation leaves no outcome.
+// finishOperation applies an operation's second entry to the client that requested the operation, if there is one. If
+// the operation has succeeded, it records the outcome as the client's newest request, and records an image that has
+// become an orphan. A failed operation leaves no outcome.
 func (t *Table) finishOperation(e events.OperationFinished, position events.Position, outcome Outcome) {
 	for _, c := range t.Clients {
 		o := c.Begun
@@ -221,7 +227,7 @@ func (t *Table) finishOperation(e events.OperationFinished, position events.Posi
 			return
 		}
 		outcome.Made = o.Made
-		if outcome.Version >= c.EvictedAt { // a replayed operation from before an eviction does not end that
+		if outcome.Version >= c.EvictedAt { // an operation ends an eviction, unless it is a replay from before the eviction
 			c.Evicted = false
 		}
 		c.recordOutcome(o.Request, position, outcome)
@@ -233,7 +239,8 @@ func (t *Table) finishOperation(e events.OperationFinished, position events.Posi
 
 // recordOutcome records the client's newest request, and drops the outcomes that the client has already received.
 func (c *Client) recordOutcome(request events.Request, position events.Position, o Outcome) {
-	received := max(0, len(c.Outcomes)+1-OutcomesMax) // at least so many must go to make room
+	// Drop at least enough outcomes to make room. The client has received all outcomes up to request.Answered.
+	received := max(0, len(c.Outcomes)+1-OutcomesMax)
 	for received < len(c.Outcomes) && c.Outcomes[received].Number <= request.Answered {
 		received++
 	}
@@ -248,7 +255,8 @@ func (c *Client) recordOutcome(request events.Request, position events.Position,
 	}
 }
 
-// applyNotice applies a notice. requested is set if it is a client's request.
+// applyNotice applies a notice, which is the part of a journal entry that changes the table of clients. version is the
+// entry's version. requested is set if the entry is a client's request, and not a decision of the owner.
 func (t *Table) applyNotice(n *events.Notice, version events.Position, requested bool) {
 	switch n.What {
 	case events.RecoveryBegan, events.RecoveryEnded:
@@ -281,10 +289,12 @@ func (t *Table) applyNotice(n *events.Notice, version events.Position, requested
 	}
 }
 
-// applyNotice applies a notice about the client. A notice without an image is about the client as a whole.
+// applyNotice updates the client's record with a notice, the part of a journal entry that reports a hold, an eviction,
+// a refusal or an absence. A notice without an image is about the client as a whole. requested is set if the client
+// itself asked for the change, and not the owner.
 func (c *Client) applyNotice(n *events.Notice, version events.Position, requested bool) {
 	switch n.What {
-	case events.ClientMissed:
+	case events.ClientMissed: // a recovery went on without the client, so the journal may lack its requests after n.Gap
 		c.Gap = n.Gap
 	case events.ClientReturned:
 		c.Gap = 0
@@ -296,7 +306,7 @@ func (c *Client) applyNotice(n *events.Notice, version events.Position, requeste
 			c.Spoiled = false
 		}
 		c.evict(n.Image, version)
-	case events.RequestRefused:
+	case events.RequestRefused: // a hold is spoiled by a refused write, and the client itself by a refused operation
 		c.Reason = n.Text
 		if n.Image == 0 {
 			c.Spoiled = true
@@ -309,7 +319,7 @@ func (c *Client) applyNotice(n *events.Notice, version events.Position, requeste
 		}
 	case events.ImageHeld:
 		subject := Subject{Image: n.Image, Snapshot: n.Snapshot}
-		handedOver := !requested && n.Mode == events.Reserving
+		handedOver := !requested && n.Mode == events.Reserving // the owner has revoked the client's right to write
 		c.setHold(Hold{Subject: subject, Mode: n.Mode, Since: version, HandedOver: handedOver})
 
 		// Opening something ends an eviction, unless the request is a replay from before that.
@@ -324,7 +334,8 @@ func (c *Client) applyNotice(n *events.Notice, version events.Position, requeste
 	}
 }
 
-// evict ends the holds on an image, or on all images if that is zero, and records the images that the client has lost.
+// evict ends the client's holds on an image, or on all images if image is zero. It records each lost image in
+// c.EvictedFrom, with the version of the eviction.
 func (c *Client) evict(image events.ImageID, version events.Position) {
 	lost := []events.ImageID{image} // even without a hold, because the journal may have lost the hold
 	c.Holds = slices.DeleteFunc(c.Holds, func(h Hold) bool {
@@ -344,17 +355,20 @@ func (c *Client) evict(image events.ImageID, version events.Position) {
 	}
 }
 
-// endEviction forgets an eviction from an image, unless it came after version, as it does for a replayed request.
+// endEviction forgets that the client was evicted from an image, because an entry of the given version has opened or
+// cleared the image. The eviction stays if it is newer than that version. This can happen for a replayed request, which
+// keeps its old version.
 func (c *Client) endEviction(image events.ImageID, version events.Position) {
 	if version >= c.EvictedFrom[image] {
 		delete(c.EvictedFrom, image)
 	}
 	if len(c.EvictedFrom) == 0 {
-		c.EvictedFrom = nil // as after it was stored and loaded
+		c.EvictedFrom = nil // so that the record equals itself after it was stored and loaded
 	}
 }
 
-// setHold adds, changes or, for [events.Unheld], removes a hold.
+// setHold adds h to the client's holds, or replaces its hold on the same image or snapshot. The mode [events.Unheld]
+// removes the hold.
 func (c *Client) setHold(h Hold) {
 	i := slices.IndexFunc(c.Holds, func(other Hold) bool { return other.Subject == h.Subject })
 	switch {
@@ -370,7 +384,8 @@ func (c *Client) setHold(h Hold) {
 	}
 }
 
-// RecordReplay records that the entry at a position is a client's replay, which has given images an older version.
+// RecordReplay records, for each of the images, the position of an entry with which a client has replayed a request
+// that the journal had lost. A replay keeps its old version, so the images' versions do not show this position.
 func (t *Table) RecordReplay(position events.Position, images ...events.ImageID) {
 	if t.Replayed == nil {
 		t.Replayed = map[events.ImageID]events.Position{}

@@ -52,9 +52,11 @@ type Conn struct {
 	byName bool
 }
 
-// Allow is the option with which a connection may take detours: to the servers of its URL, to those in more, and to
-// those that its servers announce. probe is nil if the caller uses only [Others]. The option sets the connection's
-// dialer, its write timeout, and its handlers for being connected, being closed and discovering servers.
+// Allow returns the option with which a NATS connection may take detours, which are extra connections to the other
+// servers of its cluster. The candidates are the servers in its URL, those in more, and those that its servers
+// announce. probe checks whether a server belongs to a working majority, and may be nil if the caller uses only
+// [Others]. The option sets the connection's dialer, its write timeout, and its handlers for being connected, being
+// closed and discovering servers.
 func Allow(probe Probe, more ...string) nats.Option {
 	return func(o *nats.Options) error {
 		c := &cluster{dialer: dialer{options: o, base: o.CustomDialer}, probe: probe, listed: slices.Concat(o.Servers, more)}
@@ -67,15 +69,16 @@ func Allow(probe Probe, more ...string) nats.Option {
 	}
 }
 
-// Inherit is the option, after [Allow], with which a connection also knows the servers of the one that it replaces. Its
-// own server may be cut off, and announce no other. old may be nil.
+// Inherit returns the option with which a new connection also knows the cluster's servers that the connection old knew.
+// The new connection might not learn them otherwise, because its own server may be cut off and announce no other
+// servers. The option must come after [Allow]. old may be nil.
 func Inherit(old *nats.Conn) nats.Option {
 	return func(o *nats.Options) error {
 		from := clusterOf(old)
 		if c, ok := o.CustomDialer.(*cluster); ok && from != nil {
 			from.mu.Lock()
 			defer from.mu.Unlock()
-			for _, s := range from.servers[:min(len(from.servers), serversMax/2)] { // the rest is room for new addresses
+			for _, s := range from.servers[:min(len(from.servers), serversMax/2)] { // leave half of the list for new addresses
 				c.inherited = append(c.inherited, s.url)
 			}
 		}
@@ -83,8 +86,8 @@ func Inherit(old *nats.Conn) nats.Option {
 	}
 }
 
-// Through is the option, before or after [Allow], with which a connection and its detours leave it to base to resolve
-// and dial an address.
+// Through returns the option with which base resolves and dials all addresses, both for a connection and for its
+// detours to other servers. The option may come before or after [Allow].
 func Through(base nats.CustomDialer) nats.Option {
 	return func(o *nats.Options) error {
 		o.SkipHostLookup = true
@@ -97,7 +100,8 @@ func Through(base nats.CustomDialer) nats.Option {
 	}
 }
 
-// dialer makes connections that end when a write times out. The client would go on without the data.
+// dialer makes connections that are closed when a write times out. Otherwise the NATS client would continue on the
+// connection without the data that it failed to write.
 type dialer struct {
 	options *nats.Options     // those from which the connection has copied its own; they no longer change
 	base    nats.CustomDialer // nil without [Through]
@@ -163,8 +167,10 @@ func clusterOf(nc *nats.Conn) *cluster {
 	return c
 }
 
-// remember records the addresses that the connection knows now. A server withdraws those to which it has lost its route,
-// which is when they are needed.
+// remember adds the server addresses that the connection knows now to c.servers, which never forgets an address. A NATS
+// server stops announcing another server when it loses its route to that server, and that is exactly when a detour
+// needs the address. remember also notes the cluster's name, and how the connection uses TLS. It does nothing outside a
+// cluster.
 func (c *cluster) remember(nc *nats.Conn) {
 	name := nc.ConnectedClusterName()
 	if name == "" {
@@ -220,20 +226,23 @@ func (c *cluster) close(*nats.Conn) {
 // Possible reports whether a connection knows another server.
 func Possible(nc *nats.Conn) bool { return len(clusterOf(nc).others(nc)) > 0 }
 
-// Others yields a detour to each other server, as soon as it is connected. It waits only briefly for a server, and not at
-// all for one that was lately silent. The attempt goes on, so a later call may yield more.
+// Others yields a detour, an extra connection, to each other server of nc's cluster as soon as that detour is
+// connected. It waits only briefly for a server, and not at all for a server that was recently silent. The attempt to
+// connect continues in the background, so a later call may yield more servers.
 func Others(ctx context.Context, nc *nats.Conn) iter.Seq[*Conn] {
 	return clusterOf(nc).find(ctx, nc, false)
 }
 
-// Usable is [Others] without the servers that fail the probe. A server that is cut off may still have a former owner,
-// whose answers are outdated.
+// Usable yields a detour, an extra connection, to each other server of nc's cluster that passes the [Probe] for a
+// working majority. A server that is cut off must be avoided, because a directory's former owner may still answer there
+// with outdated state.
 func Usable(ctx context.Context, nc *nats.Conn) iter.Seq[*Conn] {
 	return clusterOf(nc).find(ctx, nc, true)
 }
 
-// find opens the detours to the other servers side by side, and yields each as it is ready, once for each server. With
-// probed, it yields only those that pass the probe. c may be nil.
+// find opens a detour, an extra connection, to each other server of the cluster concurrently, and yields each detour
+// when it is ready. If probed is set, it yields only the servers that pass the probe for a working majority. c may be
+// nil.
 func (c *cluster) find(ctx context.Context, nc *nats.Conn, probed bool) iter.Seq[*Conn] {
 	return func(yield func(*Conn) bool) {
 		if c == nil || (probed && c.probe == nil) {
@@ -261,8 +270,9 @@ func (c *cluster) find(ctx context.Context, nc *nats.Conn, probed bool) iter.Seq
 	}
 }
 
-// open returns the detour to a server. It returns nil if the server cannot be reached, or if probed is set and the server
-// fails the probe.
+// open returns the detour to server s, and connects it if necessary. It returns nil if the server cannot be reached, or
+// if probed is set and the server fails the probe for a working majority. Concurrent callers share one dial and one
+// probe, and recent results are reused.
 func (c *cluster) open(ctx context.Context, s *server, probed bool) *Conn {
 	dial := func() bool { return c.dial(s) }
 	if !s.dialed.get(ctx, dial) {
@@ -289,7 +299,8 @@ func (c *cluster) passes(ctx context.Context, nc *nats.Conn, timeout time.Durati
 	return c.probe(ctx, nc) == nil
 }
 
-// dial connects to a server, unless its detour is open.
+// dial opens the detour to server s, which is an extra connection to that server alone, and stores it in s.conn. It
+// reports whether s now has an open detour, and does nothing if s already has one.
 func (c *cluster) dial(s *server) (connected bool) {
 	c.mu.Lock()
 	o := *c.options
@@ -318,7 +329,8 @@ func (c *cluster) dial(s *server) (connected bool) {
 	o.DisconnectedErrCB = nil
 	o.ClosedCB = func(*nats.Conn) { close(closed) }
 	nc, err := o.Connect()
-	// Servers announce IP addresses. The client verifies those with the name that it was given, and so does a detour.
+	// Servers announce IP addresses, which their certificates may lack. The NATS client then verifies the certificate
+	// against the host name with which it first connected, and a detour must do the same.
 	byName := errors.As(err, new(x509.HostnameError)) && tlsName != "" && net.ParseIP(s.url.Hostname()) != nil
 	if byName {
 		o.TLSConfig = cmp.Or(o.TLSConfig.Clone(), &tls.Config{MinVersion: tls.VersionTLS12})

@@ -24,8 +24,10 @@ type memo struct {
 	silent       bool // the last attempt has failed, and took longer than callers wait
 }
 
-// get reports whether the attempt succeeds. It repeats the attempt if the last result is old, and waits for that unless
-// the server has lately been silent.
+// get returns the result of attempt, a dial or a probe of one server, and shares it among callers. It starts a new
+// attempt in the background if none is running and the last result is old. It waits for a running attempt until
+// attemptTimeout after the attempt's start, and then returns false. If the server has recently let an attempt time out,
+// get returns false without waiting.
 func (m *memo) get(ctx context.Context, attempt func() bool) bool {
 	m.mu.Lock()
 	if m.running == nil && time.Since(m.ended) > resultTimeout {

@@ -23,8 +23,9 @@ const (
 	pollInterval = 20 * time.Millisecond
 )
 
-// Settle moves a connection to another server if that passes the probe and its own does not. It is for a caller that is
-// about to send requests. If no server passes, the connection stays, and those requests say what is wrong.
+// Settle moves a NATS connection to another server of its cluster if its own server fails the probe for a working
+// majority, and the other server passes. Call it before sending requests. If no server passes, the connection stays
+// where it is, and the errors of those requests will say what is wrong.
 func Settle(ctx context.Context, nc *nats.Conn) {
 	c := clusterOf(nc)
 	if !Possible(nc) || c.probe == nil {
@@ -44,7 +45,8 @@ func Settle(ctx context.Context, nc *nats.Conn) {
 		}
 	}()
 
-	// After the head start, look for a usable server again and again, and a last time when the probe has failed.
+	// The probe may hang. So if it has not ended after headStart, keep looking for another server while it runs, and look
+	// one last time when it has failed.
 	for delay, last := headStart, false; !last; delay = pollInterval {
 		select {
 		case <-failed:
@@ -54,15 +56,16 @@ func Settle(ctx context.Context, nc *nats.Conn) {
 			return
 		}
 		err := nc.LastError()
-		denied := errors.Is(err, nats.ErrPermissionViolation) && !errors.Is(err, earlier) // such a probe gets no answer
+		// If this user may not send the probe, the probe gets no answer, and that says nothing about the server.
+		denied := errors.Is(err, nats.ErrPermissionViolation) && !errors.Is(err, earlier)
 		if denied || c.leave(ctx, nc, headStart) {
 			return
 		}
 	}
 }
 
-// Keep moves a connection whenever its server fails the probe and another passes, until the connection is closed or
-// ctx ends.
+// Keep probes the connection's server regularly, until the connection is closed or ctx ends. Whenever that server does
+// not belong to a working majority and another server does, Keep moves the connection there.
 func Keep(ctx context.Context, nc *nats.Conn) {
 	c := clusterOf(nc)
 	if c == nil {
@@ -75,11 +78,13 @@ func Keep(ctx context.Context, nc *nats.Conn) {
 	}
 }
 
-// leave moves the connection if there is a usable server, and reports whether there is. It first gives the connection's
-// own server one more probe, because an election fails the probes at all servers, and may have ended just now.
+// leave moves nc to another server that passes the probe for a working majority. found reports whether there is such a
+// server, even if nc stays. Before the move, nc's own server gets one more probe, with the timeout lastChance, and nc
+// stays if it passes. The reason is that the probes fail at all servers during an election, which may have ended just
+// now.
 func (c *cluster) leave(ctx context.Context, nc *nats.Conn, lastChance time.Duration) (found bool) {
 	for d := range Usable(ctx, nc) {
-		if d.byName {
+		if d.byName { // the server's certificate lacks this address, so the main connection cannot move there
 			continue
 		}
 		c.moving.Lock()

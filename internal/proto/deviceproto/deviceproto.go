@@ -94,12 +94,14 @@ type Wanted struct {
 	Image events.ImageID `json:"image"`
 }
 
-// IsIn reports whether the image belongs to the directory with a history.
+// IsIn reports whether the wanted image belongs to the directory that history identifies. It returns true if no
+// particular image is wanted.
 func (w Wanted) IsIn(history string) bool {
 	return w.UUID == "" || w.UUID == Identity{History: history, Image: w.Image}.UUID()
 }
 
-// Check refuses another image that a gateway has found under a name.
+// Check returns an error if found, the image that a gateway has found under name, is not the wanted image. Without a
+// wanted UUID, any image is accepted.
 func (w Wanted) Check(name string, found Identity) error {
 	if w.UUID == "" || w.UUID == found.UUID() {
 		return nil

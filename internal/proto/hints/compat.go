@@ -12,7 +12,9 @@ var (
 	prose     = regexp.MustCompile("^ [a-z]+ ")
 )
 
-// FirstLine finds the first commands that a text offers, which && joins, and returns the text before them.
+// FirstLine parses the first command line in a text, which is one or more tidemark commands joined by &&. It returns
+// the text before that line, and the commands. If there is no such line, or the line redirects its input, it returns
+// the whole text and no steps.
 func FirstLine(text string) (before string, steps Line) {
 	match := lineStart.FindStringSubmatchIndex(text)
 	if match == nil {
@@ -33,8 +35,9 @@ func FirstLine(text string) (before string, steps Line) {
 	return text[:start], steps
 }
 
-// cutWords returns the shell words with which a text begins, each after a space, and the text that follows them. A comma
-// before prose ends the words, and nothing follows then.
+// cutWords splits off the shell words at the start of a text, and returns them without their quotes. Each word must
+// follow a space. A comma that is followed by a lowercase word ends the command, because a sentence continues there. In
+// that case, rest is empty.
 func cutWords(text string) (words []string, rest string) {
 	rest = text
 	for m := nextWord.FindStringSubmatch(rest); m != nil; m = nextWord.FindStringSubmatch(rest) {
@@ -60,7 +63,8 @@ func stepOf(words []string) Step {
 	return Here(words...)
 }
 
-// ReadRemedy reverses [Remedy.String].
+// ReadRemedy parses a remedy from the text that [Remedy.String] returns. Releases up to 0.5.0 send and store remedies
+// only in that form.
 func ReadRemedy(text string) Remedy {
 	before, steps := FirstLine(text)
 	r := Remedy{Purpose: strings.TrimSuffix(before, ": "), Steps: steps}
@@ -74,7 +78,9 @@ func ReadRemedy(text string) Remedy {
 // particulars matches what differs between the errors of one kind: figures with their units, and paths.
 var particulars = regexp.MustCompile(`\S*[\d/]\S*( entr(y|ies))?`)
 
-// OrRead returns the diagnosis, or for nil what the text of its error tells.
+// OrRead returns *d. If d is nil, as it is from releases up to 0.5.0, OrRead derives a diagnosis from the error's text
+// instead. The kind is then the text without its figures and paths, and the remedies are the commands that the text
+// quotes in backticks.
 func (d *Diagnosis) OrRead(text string) Diagnosis {
 	if d != nil {
 		return *d

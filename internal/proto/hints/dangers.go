@@ -23,8 +23,9 @@ type Danger struct {
 	Flags []string
 }
 
-// Dangers returns the one table of such commands. It decides which commands ask on a terminal, and which are never
-// offered for pasting. mend, cluster rescue, failover and failback are not in it: they show a plan, and ask by themselves.
+// Dangers returns the table of all commands that can destroy something. The table decides which commands ask for
+// confirmation on a terminal, and which commands a status never offers for pasting. It omits `mend`, `cluster rescue`,
+// `failover` and `failback`, because these show a plan and ask by themselves.
 func Dangers() []Danger {
 	return []Danger{
 		{"backup remove", Deletes, nil},
@@ -59,8 +60,8 @@ func (d Danger) AppliesWith(given func(flag string) bool) bool {
 	return len(d.Flags) == 0 || slices.ContainsFunc(d.Flags, given)
 }
 
-// Destroys reports whether the step can give something up for good. What a step that [Overrules] gives up depends on the
-// two sides, so its [Remedy] says that.
+// Destroys reports whether the command can give something up for good. It ignores commands that only choose one site's
+// history over another's ([Overrules]). What those give up depends on the two histories, so their [Remedy] says it.
 func (s Step) Destroys() bool {
 	given := func(flag string) bool { return s.Has("--" + flag) }
 	return slices.ContainsFunc(Dangers(), func(d Danger) bool {

@@ -45,8 +45,8 @@ func Fault(code fault.Code, format string, args ...any) error {
 	return fault.New(code, "%w", Errorf(format, args...))
 }
 
-// Diagnose returns the diagnosis of an error, or nil for nil. An error from another site is only text, and so has no
-// remedies.
+// Diagnose extracts an error's kind, cause and remedies, so that they can be sent to another process along with its
+// text. It returns nil for nil. An error from another site arrives only as text, and so has no remedies.
 func Diagnose(err error) *Diagnosis {
 	if err == nil {
 		return nil

@@ -37,7 +37,8 @@ func PlaceOf(p events.PeerAdded) Place { return Place{Site: p.Site, URL: p.URL, 
 // NameOf returns a directory's name at the site.
 func (p Place) NameOf(name events.DirectoryName) string { return cmp.Or(p.Pool, name.Pool) + name.Path }
 
-// Directory returns a directory's name for a command to which the name of a pool alone means the whole pool.
+// Directory returns a directory's name as the argument of a command. The root directory of a pool gets a trailing
+// slash, because commands take the pool's name alone to mean the whole pool.
 func Directory(name string) string {
 	if !strings.Contains(name, "/") {
 		return name + "/"
@@ -45,7 +46,8 @@ func Directory(name string) string {
 	return name
 }
 
-// Keep returns the commands that replace the content of all other sites with that of keep.
+// Keep returns the commands that make the site keep the primary of a directory, and replace the copies at the other
+// sites with its content. A site whose journal has lost its end (Lost) must reset that journal first.
 func Keep(name events.DirectoryName, keep Place, others ...Place) (steps Line) {
 	switch {
 	case keep.Lost:
@@ -66,8 +68,9 @@ func (p Place) reset(name events.DirectoryName) Step {
 	return p.Step("journal", "reset", "--keep", p.Site, p.NameOf(name))
 }
 
-// Resync returns the command with which a site replaces its own changes with another site's, and preserves them as
-// conflict images. keep is empty if the primary is not known.
+// Resync returns the command with which the site at replaces its copy of a directory with the history of the site keep.
+// keep is empty if the primary is not known. The command preserves the discarded changes as conflict images, unless the
+// copy cannot be opened (at.Broken).
 func Resync(name events.DirectoryName, at Place, keep string) Step {
 	words := []string{"mirror", "resync"}
 	if keep != "" && keep != at.Site { // a copy at its primary's site would reject the flag
@@ -90,7 +93,8 @@ func ReplaceNamesake(name events.DirectoryName, there Place, self string) Step {
 	return there.Step("mirror", "resync", "--from", self, "--keep", self, there.NameOf(name))
 }
 
-// Kept says how to get back, and how to delete, the copy that is kept of a removed replica.
+// Kept returns advice about the copy that a site keeps after its replica was removed: how to bring it back, and how to
+// delete it.
 func Kept(name events.DirectoryName) string {
 	directory := Place{}.NameOf(name)
 	add := Command("mirror", "add", directory)
@@ -106,7 +110,8 @@ func ResetLocal(name events.DirectoryName) Step {
 // Command returns a command that names no site. It is meant for the site that prints it: see [Redirect].
 func Command(words ...string) string { return Place{}.Command(words...) }
 
-// Command returns a command that addresses the site. Without an address, it is one that every other site rejects.
+// Command returns a shell command that addresses the site. If the site's URL is unknown, the command names the site
+// with --only-at, so that every other site rejects it.
 func (p Place) Command(words ...string) string {
 	return join(" ", "tidemark", p.Flags(), Words(words...))
 }

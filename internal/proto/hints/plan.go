@@ -12,7 +12,9 @@ import (
 var moveCommand = regexp.MustCompile(
 	"(tidemark(?: (?:" + urlFlag + "|" + siteFlag + ") " + shellWord + ")? fail(?:over|back))(?: --force)? (" + shellWord + ")")
 
-// WithPlan adds --plan to each fail-over and fail-back in a text for whose scope fileFor returns a file.
+// WithPlan adds "--plan FILE" to the fail-over and fail-back commands in a text. fileFor gets a command's scope, which
+// is the pool, tree or directory that the command moves. It returns the file of the recovery plan, or "" to leave the
+// command unchanged.
 func WithPlan(text string, fileFor func(scope string) string) string {
 	return moveCommand.ReplaceAllStringFunc(text, func(command string) string {
 		m := moveCommand.FindStringSubmatch(command)
@@ -24,7 +26,7 @@ func WithPlan(text string, fileFor func(scope string) string) string {
 	})
 }
 
-// MovedScopes returns the scope of each fail-over and fail-back.
+// MovedScopes returns the pool, tree or directory that each fail-over and fail-back in the line names.
 func (l Line) MovedScopes() (scopes []string) {
 	for _, s := range l {
 		if !s.Is("failover", "failback") {

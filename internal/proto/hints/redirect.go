@@ -33,9 +33,11 @@ var (
 	insideName = regexp.MustCompile(`/\S*[^\s:,;.] $`)
 )
 
-// Redirect replaces the flags that name the site of each command in a text. flags gets the command's first word and the
-// place that it names, which is zero for the site that printed it. It returns the new flags, quoted for a shell, or ""
-// to leave the command as it is. Commands that are [Local], or have a context or address among their arguments, stay.
+// Redirect rewrites the tidemark commands in a text, so that they reach the right site when the reader pastes them. For
+// each command, it calls flags with the command's first word and the site that the command names. That place is zero
+// for the site that printed the text. flags returns the flags that address the site instead, quoted for a shell, or ""
+// to leave the command unchanged. Commands that need no running site, or that have a context or an address among their
+// arguments, are never changed.
 func Redirect(text string, flags func(command string, at Place) string) string {
 	var out strings.Builder
 	for strings.Contains(text, "tidemark ") {
@@ -93,8 +95,8 @@ func needsSite(words []string) bool {
 	return !isLocal && !hasAddress
 }
 
-// WithSite adds --nats-url to the commands in a text that name no site, because the operator may have selected another.
-// It returns the text unchanged if url is empty or has a password.
+// WithSite adds --nats-url to the commands in a text that name no site, because the operator's shell may have a
+// different site selected. It returns the text unchanged if url is empty or contains a password.
 func WithSite(url, text string) string {
 	return Redirect(text, func(_ string, at Place) string {
 		if at != (Place{}) || redact.URL(url) != url {
@@ -107,8 +109,9 @@ func WithSite(url, text string) string {
 // quotedCommand matches a command in the text of an error.
 var quotedCommand = regexp.MustCompile("`tidemark [^`]*`")
 
-// WithoutForeignCommands returns the text of an error that may have come from another site, without that site's commands.
-// [Redirect] would send them to this one.
+// WithoutForeignCommands returns the text of an error that may have come from another site. It replaces each quoted
+// command with a placeholder, unless the command is a remedy that this process attached to the error. Otherwise
+// [Redirect] would address the other site's commands to this site.
 func WithoutForeignCommands(err error) string {
 	own := Diagnose(err).Remedies
 	return quotedCommand.ReplaceAllStringFunc(err.Error(), func(command string) string {

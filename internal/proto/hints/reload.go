@@ -8,7 +8,8 @@ import (
 // reloadNamesMax is how many domains a reload names. For more, it takes all that need one.
 const reloadNamesMax = 3
 
-// Reload returns the command that ends the exposure of a host's guests.
+// Reload returns the command that saves and restores guests at their host, so that a restart of their gateway no longer
+// gives them I/O errors. If the domains are too many to name, the command uses --all.
 func Reload(domains ...string) Step {
 	looksLikeAFlag := func(name string) bool { return strings.HasPrefix(name, "-") }
 	words := []string{"guest", "reload"}

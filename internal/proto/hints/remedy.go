@@ -87,7 +87,8 @@ func (r Remedy) Host() string {
 	return r.Steps[0].Host
 }
 
-// Lead returns the words that come before [Remedy.Command].
+// Lead returns the words that introduce the remedy's command: its purpose, and the host if the command must run on a
+// particular machine.
 func (r Remedy) Lead() string {
 	switch {
 	case r.Host() != "":

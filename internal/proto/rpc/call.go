@@ -72,7 +72,9 @@ func Call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request
 	return decodeAnswer[Reply](subject, answer)
 }
 
-// fetchAnswer is the part of [Call] that need not be compiled for each type of reply.
+// fetchAnswer sends a request and returns the encoded answer. If no service receives the request, it tries again
+// through the other NATS servers of the cluster, unless o.Direct is set. It is separate from the generic [Call], so
+// that it is not compiled again for each type of reply.
 func fetchAnswer(ctx context.Context, nc *nats.Conn, subject string, request any, o Options) ([]byte, error) {
 	ctx, release := untilDenied(ctx, subject)
 	defer release()
@@ -98,7 +100,9 @@ func fetchAnswer(ctx context.Context, nc *nats.Conn, subject string, request any
 // undelivered reports whether no service has got a request, so that it may be sent through another server.
 func undelivered(err error) bool { return IsNoResponder(err) && !errors.Is(err, ErrTaken) }
 
-// roundTrip sends a request and returns the whole answer.
+// roundTrip sends a request through one connection and returns the whole encoded answer. If the answer to a plain
+// request exceeds one message, it sends the request again and asks for the answer in parts. If a [Taken] request fails
+// after a service was told to execute it, the error wraps [ErrTaken].
 func roundTrip(ctx context.Context, nc *nats.Conn, subject string, body []byte, o Options) ([]byte, error) {
 	opts := o.Exchange.options()
 	if len(opts) == 0 {
@@ -126,7 +130,8 @@ func roundTrip(ctx context.Context, nc *nats.Conn, subject string, body []byte, 
 	return answer, err
 }
 
-// collect reads an exchange to its end and joins the pieces of the answer.
+// collect receives the frames that answer the request x, and returns the answer with its parts joined. It passes
+// progress frames to o.OnProgress.
 func collect(ctx context.Context, x *exchange, o Options) (answer []byte, err error) {
 	for {
 		var f frame
@@ -152,8 +157,8 @@ func collect(ctx context.Context, x *exchange, o Options) (answer []byte, err er
 	}
 }
 
-// CallEach sends a request to all servers of a subject. It returns the replies that arrive until ctx ends or none has
-// come for quietTimeout. A subject without a server is not an error.
+// CallEach sends a request to every process that serves a subject. It collects replies until ctx ends, or until no
+// further reply has arrived for quietTimeout. If no process serves the subject, it returns no replies and no error.
 func CallEach[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) ([]Reply, error) {
 	ctx, release := untilDenied(ctx, subject)
 	defer release()
@@ -201,7 +206,8 @@ func noAnswerError(ctx context.Context, nc *nats.Conn, subject string, body []by
 // not delivered, and may be sent again.
 func IsNoResponder(err error) bool { return errors.Is(err, nats.ErrNoResponders) }
 
-// NoResponder returns err, an explanation of why no service has got a request, such that [IsNoResponder] holds for it.
+// NoResponder wraps err, which explains why no service has received a request, so that [IsNoResponder] is true for the
+// result.
 func NoResponder(err error) error { return noResponderError{err} }
 
 type noResponderError struct{ error }
@@ -232,7 +238,9 @@ func (d *Denials) Deny(subject string, err error) {
 	}
 }
 
-// untilDenied returns the context for one call, and the function that releases it.
+// untilDenied returns the context for one call, and the function that releases it. If ctx comes from [Denials.Watch],
+// the new context is cancelled when the NATS server denies publishing to subject. The call then fails at once instead
+// of waiting for its deadline.
 func untilDenied(ctx context.Context, subject string) (context.Context, func()) {
 	d, ok := ctx.Value(denialsKey{}).(*Denials)
 	if !ok {

@@ -18,7 +18,8 @@ func IsUnknownField(err error) bool {
 
 var hasSnapshots = regexp.MustCompile(`" has \S+ snapshots?$`)
 
-// reasonInText returns the reason of a refusal from a release up to 0.5.0, which sends only its words.
+// reasonInText derives the machine-readable reason of an error from its message, or returns "". Releases up to 0.5.0
+// send only the message.
 func (r *Refusal) reasonInText() fault.Reason {
 	switch text := r.Message; {
 	case strings.Contains(text, "as far as this node knows: the site has no quorum"):
@@ -82,7 +83,8 @@ func legacyOptions(header nats.Header) (opts options) {
 	return opts
 }
 
-// legacyMessage translates a frame for a caller that has not announced the exchange.
+// legacyMessage encodes a frame of an answer in the format of release 0.1.0, which has no header for the frame's kind.
+// opts are the options of the request.
 func legacyMessage(f frame, opts options) nats.Msg {
 	data := f.data
 	switch {
@@ -98,8 +100,9 @@ func legacyMessage(f frame, opts options) nats.Msg {
 	return nats.Msg{Reply: f.pace, Data: data}
 }
 
-// legacyFrame reverses [legacyMessage]. A service that ignores the options sends the bare answer, which is an end
-// frame.
+// legacyFrame decodes a message of an answer in the format of release 0.1.0. That format does not name the frame's
+// kind, so the kind is inferred from the message's shape and from opts, the options of the request. A service that
+// ignores the options sends the bare answer, which counts as an end frame.
 func legacyFrame(msg *nats.Msg, opts options) frame {
 	data := msg.Data
 	switch {

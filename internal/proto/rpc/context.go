@@ -14,14 +14,15 @@ import (
 // callerKey is the context key of [Caller].
 type callerKey struct{}
 
-// Caller returns an id of the connection that a request came on. nats.go puts the reply subjects of a connection below
-// one random prefix, whatever the program claims about itself. Caller returns "" outside of a handler.
+// Caller returns an ID of the NATS connection that sent the request being handled. The ID is the random prefix that
+// nats.go gives all reply subjects of one connection, so it does not depend on what the program claims about itself.
+// Caller returns "" outside a handler.
 func Caller(ctx context.Context) string {
 	caller, _ := ctx.Value(callerKey{}).(string)
 	return caller
 }
 
-// withCaller returns the context of a request with a reply subject.
+// withCaller returns a context in which [Caller] returns the prefix of the request's reply subject.
 func withCaller(ctx context.Context, reply string) context.Context {
 	prefixEnd := max(0, strings.LastIndexByte(reply, '.'))
 	return context.WithValue(ctx, callerKey{}, reply[:prefixEnd])
@@ -34,8 +35,9 @@ const readsHeader = "Tidemark-Reads"
 // readsKey is the context key of [Reads].
 type readsKey struct{}
 
-// FollowerHeader returns the header of a follower's request: the revision that it can read, and the values of
-// [WithLagAllowed], [WithHistoryStarts], [WithQuarantined] and [WithCopying] in ctx.
+// FollowerHeader returns the header for a follower's request to its source. The header has reads, the newest revision
+// of the journal's format that the follower can read. It also has the values that [WithLagAllowed],
+// [WithHistoryStarts], [WithQuarantined] and [WithCopying] have put into ctx.
 func FollowerHeader(ctx context.Context, reads events.Revision) nats.Header {
 	header := nats.Header{readsHeader: {strconv.Itoa(int(reads))}}
 	if lag := LagAllowed(ctx); lag > 0 {

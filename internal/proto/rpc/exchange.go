@@ -24,7 +24,8 @@ type exchange struct {
 	pace    string // where that member waits for control messages; empty if it does not
 }
 
-// openExchange sends a request. It states the options in both formats, since a member of any release may get it.
+// openExchange sends a request, and returns the exchange from which the caller reads the answer. The request states its
+// options both in the current format and in that of release 0.1.0, because a service of any release may receive it.
 func openExchange(nc *nats.Conn, subject string, body []byte, opts options, header nats.Header) (*exchange, error) {
 	inbox, err := nc.SubscribeSync(nc.NewInbox())
 	if err != nil {
@@ -44,10 +45,13 @@ func openExchange(nc *nats.Conn, subject string, body []byte, opts options, head
 
 func (x *exchange) close() { _ = x.inbox.Unsubscribe() } // fails only with the connection
 
-// untaken reports whether the request still waits for a member to take it.
+// untaken reports whether the request needs a go-ahead, and no instance of the service has been given one yet.
 func (x *exchange) untaken() bool { return x.options.has(optionTake) && !x.begun }
 
-// next returns the next progress, part or end frame. On the way it gives the go-ahead to one member, never to two.
+// next returns the next frame that has progress or a part of the answer. Before that, it handles the handshake which
+// ensures that only one instance of a service executes the request. An instance offers to execute the request with
+// frameTaken, and only the first to offer gets the go-ahead. If that instance stops without having received the
+// go-ahead (frameReturned), the request is sent again.
 func (x *exchange) next(ctx context.Context) (frame, error) {
 	for {
 		msg, err := x.receive(ctx)
@@ -89,7 +93,8 @@ func (x *exchange) nextWithin(ctx context.Context, timeout time.Duration) (frame
 	return x.next(ctx)
 }
 
-// receive waits for a message. Meanwhile it sends the reminders that the options require.
+// receive waits for the next message of the answer. After each remindInterval of silence, it repeats a request that no
+// instance of the service has offered to execute, or sends a keep-alive to the sender of a series.
 func (x *exchange) receive(ctx context.Context) (*nats.Msg, error) {
 	for x.untaken() || x.options.has(optionPaced) {
 		msg, err := receiveWithin(ctx, x.inbox, remindInterval)
@@ -104,7 +109,8 @@ func (x *exchange) receive(ctx context.Context) (*nats.Msg, error) {
 	return x.inbox.NextMsgWithContext(ctx)
 }
 
-// remind repeats a request that no member has taken, and else sends a keep-alive.
+// remind sends the request again if it still waits for an instance of the service to take it. Otherwise it sends a
+// keep-alive to the instance that answers.
 func (x *exchange) remind() error {
 	if x.untaken() {
 		return x.nc.PublishMsg(x.request)
@@ -172,7 +178,8 @@ func (s *Series) Next(ctx context.Context) ([]byte, error) {
 	return f.data, err
 }
 
-// KeepAlive calls f, which may be slow, and meanwhile sends keep-alives to the sender.
+// KeepAlive calls f, which may be slow, and returns its error. Meanwhile it sends keep-alives, so that the sender of
+// the series does not time out while it waits for the next request.
 func (s *Series) KeepAlive(f func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- f() }()

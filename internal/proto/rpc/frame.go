@@ -158,8 +158,8 @@ func encodeAnswer(reply any, err error) []byte {
 	return out
 }
 
-// tooLarge returns what a service sends in place of an answer that exceeds a message. Callers up to release 0.5.0 know it by
-// its words, so those must not change.
+// tooLarge returns the error answer that a service sends in place of an answer that exceeds one message. Callers up to
+// release 0.5.0 recognise this error by its text, so the text must not change.
 func tooLarge(subject string) []byte {
 	err := fault.New(fault.Internal, "the answer to %s is too large: %w", subject, nats.ErrMaxPayload)
 	return encodeAnswer(nil, err.Because(fault.TooLarge))

@@ -41,15 +41,16 @@ func On[Request, Reply any](subject string, f func(context.Context, Request) (Re
 	}}
 }
 
-// OnEach is [On] for a request about each process: all servers of the subject reply.
+// OnEach returns a handler like [On], for a request that every process which serves the subject must answer.
 func OnEach[Request, Reply any](subject string, f func(context.Context, Request) (Reply, error)) Handler {
 	h := On(subject, f)
 	h.each = true
 	return h
 }
 
-// OnShared is [On] for requests whose subject names a pool, such as api.SharedResolve. It rejects a request whose body
-// names another pool, because the sender's permission covers only the subject's.
+// OnShared returns a handler like [On], for requests whose subject names a pool, such as api.SharedResolve. subjects
+// has a "*" in the pool's place, and pool returns the pool that a request's body names. The handler rejects a request
+// whose body and subject name different pools, because NATS has checked the sender's permission only for the subject.
 func OnShared[Request, Reply any](subjects string, pool func(Request) string, f func(context.Context, Request) (Reply, error)) Handler {
 	return Handler{Subject: subjects, handle: func(ctx context.Context, r *response) (any, error) {
 		subject := r.request.Subject
@@ -80,8 +81,8 @@ func OnLong[Request, Reply any](subject string, f func(ctx context.Context, r Re
 	}}
 }
 
-// OnSeries returns a handler that replies with several messages in its own format. Its error is sent in the format of
-// this package; see [AnsweredError].
+// OnSeries returns a handler that replies with several messages, which f sends in a format of its own. If f fails, its
+// error is sent in the format of this package; see [AnsweredError].
 func OnSeries[Request any](subject string, f func(ctx context.Context, r Request, send func([]byte) error) error) Handler {
 	return Handler{Subject: subject, series: true, handle: func(ctx context.Context, r *response) (any, error) {
 		var request Request
@@ -108,7 +109,8 @@ func Amended[Reply any](handlers []Handler, subject string, amend func(*Reply)) 
 	return handlers
 }
 
-// respond takes a request, runs the handler and sends the answer. It returns only errors of sending.
+// respond runs the handler for one request and sends the answer. It does nothing if the request needs the caller's
+// go-ahead and does not get it. The handler's error goes into the answer, so respond returns only errors of sending.
 func (h Handler) respond(ctx context.Context, r *response) error {
 	defer r.close()
 	if !r.take(ctx) {
@@ -150,6 +152,8 @@ type response struct {
 	silence time.Duration      // see paceTimeout
 }
 
+// newResponse returns the service's end of a request. If the request announces no options in the current format, it is
+// answered in the format of release 0.1.0, which also suits a plain NATS client.
 func newResponse(nc *nats.Conn, request *nats.Msg) *response {
 	r := &response{nc: nc, request: request, silence: paceTimeout, options: announcedOptions(request.Header)}
 	if len(r.options) == 0 {
@@ -175,8 +179,10 @@ func (r *response) send(f frame) error {
 	return r.request.RespondMsg(&msg)
 }
 
-// take offers to execute the request, and waits for the go-ahead. It reports false if the caller is gone or has chosen
-// another member. If ctx ends before that is known, it returns the request to the caller.
+// take reports whether this instance of the service may execute the request. If the caller has asked for the handshake
+// that prevents a second execution, take offers to execute the request and waits for the caller's go-ahead. It returns
+// false if the caller is gone or has chosen another instance. If ctx ends during the wait, take tells the caller, so
+// that the caller can send the request again.
 func (r *response) take(ctx context.Context) bool {
 	if !r.options.has(optionTake) {
 		return true
@@ -196,8 +202,8 @@ func (r *response) take(ctx context.Context) bool {
 	return err == nil
 }
 
-// startProgress sends the last value passed to onProgress, every progressInterval. Nothing is sent once stop has
-// returned.
+// startProgress starts to send the caller, every progressInterval, the last value that was passed to onProgress.
+// Nothing is sent once stop has returned. If the caller has not asked for progress, both functions do nothing.
 func (r *response) startProgress(ctx context.Context) (onProgress func(Progress), stop func()) {
 	if !r.options.has(optionProgress) {
 		return func(Progress) {}, func() {}
@@ -223,7 +229,8 @@ func (r *response) startProgress(ctx context.Context) (onProgress func(Progress)
 	return onProgress, stop
 }
 
-// sendPart sends a message of a series, once the caller has requested it.
+// sendPart sends one message of an answer that is a series of messages. If the caller paces the series, each message
+// after the first waits until the caller requests it. r.pace is the subscription on which those requests arrive.
 func (r *response) sendPart(ctx context.Context, data []byte) (err error) {
 	switch {
 	case !r.options.has(optionPaced):
@@ -252,8 +259,8 @@ func (r *response) awaitNext(ctx context.Context) error {
 	}
 }
 
-// sendEnd sends the answer. Its pieces are not paced, because a list is small compared with what a connection may have
-// in flight.
+// sendEnd sends the answer, and splits a large answer into parts if the caller accepts parts. It does not wait for the
+// caller between the parts, because even a long list is small compared with what a connection may have in flight.
 func (r *response) sendEnd(answer []byte) error {
 	for r.options.has(optionParts) && len(answer) > partBytes {
 		if err := r.send(frame{kind: framePart, data: answer[:partBytes]}); err != nil {

@@ -45,7 +45,9 @@ func NewMux(nc *nats.Conn, log *slog.Logger) *Mux {
 	return &Mux{nc: nc, log: log, routes: map[string]*route{}, queues: map[*route]*requestQueue{}}
 }
 
-// Serve is [Serve]. answered is called after each request.
+// Serve answers requests with the handlers until stop is called, which waits for the running handlers. answered is
+// called after each request. If a subject already has a handler, the new handler takes its requests, and the earlier
+// handler takes over again after stop.
 func (m *Mux) Serve(ctx context.Context, log *slog.Logger, answered func(), handlers ...Handler) (stop func(), err error) {
 	m.start.Do(func() {
 		m.inbox = make(chan *nats.Msg, nats.DefaultMaxChanLen)
@@ -77,12 +79,14 @@ func (m *Mux) Serve(ctx context.Context, log *slog.Logger, answered func(), hand
 	return stop, nil
 }
 
-// wildcardMin is how many subjects it takes to share a subscription. A wildcard also attracts requests that only another
-// instance serves. So the few subjects that a host serves without an open copy, perhaps beside its successor, get none.
+// wildcardMin is the least number of subjects that share a wildcard subscription. A wildcard also attracts requests that
+// only another instance serves. A host without an open copy serves only a few subjects, perhaps while its successor
+// serves the rest, so those few must not get a wildcard.
 const wildcardMin = 12
 
-// subjectsFor returns the subjects to subscribe to. Many that differ only in their last two tokens become one wildcard.
-// Subscriptions may overlap, because the server delivers a request to only one member of a queue group.
+// subjectsFor returns the subjects to subscribe to for the handlers. If at least wildcardMin subjects differ only in
+// their last two tokens, one wildcard replaces them, which saves memory. It does no harm if subscriptions overlap,
+// because the server delivers a request to only one member of a queue group.
 func subjectsFor(handlers []Handler) (subjects []string) {
 	matching := map[string][]string{}
 	for _, h := range handlers {
@@ -101,7 +105,8 @@ func subjectsFor(handlers []Handler) (subjects []string) {
 	return subjects
 }
 
-// remove ends routes. It does nothing for those that have ended.
+// remove unregisters routes, so that each subject goes back to its earlier handler, if it has one. It ignores routes
+// that are already unregistered.
 func (m *Mux) remove(routes []route) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -115,7 +120,8 @@ func (m *Mux) remove(routes []route) {
 	}
 }
 
-// without unlinks gone from r and the routes before it, and returns the latest one that remains.
+// without removes gone from the list of one subject's routes, which starts at r and is linked by the field earlier. It
+// returns the new head of the list, or nil if the list is empty.
 func (r *route) without(gone *route) *route {
 	switch r {
 	case nil:
@@ -151,7 +157,9 @@ func (m *Mux) answerNoResponder(request *nats.Msg) {
 	}
 }
 
-// enqueue adds a request to its queue, which has the limits of a subscription. It reports false if there is no route.
+// enqueue adds a request to the queue of its subject's handler, and starts a goroutine for that queue if it was empty.
+// If the queue has reached the limits of a NATS subscription, the request is dropped. enqueue returns false only if the
+// subject has no handler.
 func (m *Mux) enqueue(msg *nats.Msg) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -176,7 +184,8 @@ func (m *Mux) enqueue(msg *nats.Msg) bool {
 	return true
 }
 
-// drain starts the handlers of a queue's requests, in order, until the queue is empty.
+// drain passes the requests in q to the handler of route r, in order, and removes the queue when it is empty. msg is
+// the first request in q.
 func (m *Mux) drain(r *route, q *requestQueue, msg *nats.Msg) {
 	for msg != nil {
 		r.serving.answer(*r.handler, msg)

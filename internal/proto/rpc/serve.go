@@ -43,7 +43,8 @@ func Serve(ctx context.Context, nc *nats.Conn, log *slog.Logger, handlers ...Han
 // sharedQueue is the queue group in which the instances of a service share its requests.
 const sharedQueue = "tidemark"
 
-// subscribe returns when the server has a subscription for each of all.
+// subscribe creates a subscription for each element of all by calling the function one, and adds it to s. It returns
+// when the NATS server has registered them all.
 func subscribe[T any](s *serving, all []T, one func(T) (*nats.Subscription, error)) error {
 	for _, each := range all {
 		sub, err := one(each)
@@ -80,7 +81,9 @@ func newServing(ctx context.Context, nc *nats.Conn, log *slog.Logger) *serving {
 	}
 }
 
-// answer waits for a free slot, and then starts the request's handler in a goroutine.
+// answer starts the handler of a request in a goroutine. It first waits for a free slot, because the number of
+// concurrent requests is bounded. Long requests have slots of their own, so that they cannot block the other requests.
+// If serving ends meanwhile, the request is refused.
 func (s *serving) answer(h Handler, msg *nats.Msg) {
 	if !Answerable(msg.Reply) {
 		s.log.Warn("request not answered: its reply subject is reserved", "subject", h.Subject)
@@ -117,8 +120,9 @@ func (s *serving) answer(h Handler, msg *nats.Msg) {
 	})
 }
 
-// requestContext returns the context of a request. The caller must cancel it, or it leaks until serving ends. A paced
-// series has no timeout, because its receiver determines how long it takes.
+// requestContext returns the context in which a request is handled. The caller must cancel it, or it leaks until
+// serving ends. A request gets a timeout unless it is a long request, or a series of messages whose receiver sets the
+// pace.
 func (s *serving) requestContext(h Handler, r *response) (context.Context, context.CancelFunc) {
 	if h.long || (h.series && r.options.has(optionPaced)) {
 		return context.WithCancel(s.ctx)
@@ -127,7 +131,8 @@ func (s *serving) requestContext(h Handler, r *response) (context.Context, conte
 }
 
 // refuseLate rejects a request that arrived while serving was ending, so that its caller does not wait in vain. A
-// caller that waits for its request to be taken retries on its own.
+// request with optionTake gets no refusal, because its caller repeats the request until some instance of the service
+// offers to execute it.
 func (s *serving) refuseLate(h Handler, r *response) {
 	if r.options.has(optionTake) {
 		return
@@ -138,8 +143,9 @@ func (s *serving) refuseLate(h Handler, r *response) {
 	}
 }
 
-// Answerable reports whether an answer may be sent to a subject. It excludes the subjects of facts, requests and server
-// commands. The server lets a user name any reply subject, even one to which only the service may publish.
+// Answerable reports whether an answer may be sent to the reply subject of a request. It refuses the subjects of facts,
+// of requests and of the NATS server's commands. NATS lets a sender name any reply subject, so a sender could otherwise
+// make the service publish where only the service is permitted to.
 func Answerable(reply string) bool {
 	return !strings.HasPrefix(reply, "tidemark.") && !strings.HasPrefix(reply, "$")
 }

@@ -82,7 +82,9 @@ func newConn(stream io.ReadWriteCloser) *Conn {
 	return c
 }
 
-// Put adds the frame that build appends. It goes out with the next [Conn.Flush].
+// Put adds a frame to the send buffer. build must append the frame's bytes to the slice that it gets. The frame goes
+// out with the next [Conn.Flush]. Put does nothing once the connection is ending, and it breaks the connection if too
+// much is unsent.
 func (c *Conn) Put(build func([]byte) []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -97,8 +99,9 @@ func (c *Conn) Put(build func([]byte) []byte) {
 	}
 }
 
-// Flush sends the buffered frames. alone means that no further frames are expected soon: the caller then writes them
-// itself if that does not block, which is fastest. Otherwise frames accumulate while the writer goroutine wakes.
+// Flush sends the buffered frames without waiting for the other end. Set alone if no further frames are expected soon.
+// Flush then writes as much as it can without blocking in the calling goroutine, which is fastest. Otherwise it wakes
+// the writer goroutine, and frames that are added meanwhile share its write.
 func (c *Conn) Flush(alone bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -182,7 +185,8 @@ func (c *Conn) writeLoop() {
 	}
 }
 
-// heartbeatLoop sends heartbeats, and checks for those of the other end.
+// heartbeatLoop sends a heartbeat, an empty frame, after each interval in which nothing else was sent. It breaks the
+// connection if this end has waited for the other end for too many intervals without input.
 func (c *Conn) heartbeatLoop() {
 	for {
 		select {
@@ -247,7 +251,9 @@ func (c *Conn) peekFrame() (need int, whole bool) {
 	return need, c.to-c.from >= need
 }
 
-// fill reads once from the stream. It first grows the buffer if a frame of need bytes or the load requires it.
+// fill reads more bytes into the read buffer, of which c.in[c.from:c.to] is not consumed yet. need is the size of the
+// next frame. The buffer first grows if that frame does not fit, or if the last read filled the buffer, which shows a
+// high load.
 func (c *Conn) fill(need int) error {
 	if c.peer != nil {
 		return c.takeFromPeer()

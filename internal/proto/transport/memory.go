@@ -9,7 +9,8 @@ import (
 // and has passed through NATS, so NATS permissions decide here too.
 var offers sync.Map //nolint:gochecknoglobals // client and owner share nothing but the process
 
-// dialMemory connects to an offer of this process. It returns nil if there is none.
+// dialMemory connects a client to an owner in the same process, without any socket. subject identifies the owner's
+// offer of a connection. It returns the client's end, or nil if this process has no such offer.
 func dialMemory(subject string) *Conn {
 	offer, _ := offers.LoadAndDelete(subject)
 	accepted, ok := offer.(chan *Conn)
@@ -22,7 +23,8 @@ func dialMemory(subject string) *Conn {
 	return client
 }
 
-// withdraw ends the offer in memory, and closes the connection of a client that has taken it too late.
+// withdraw ends the offer for clients in this process. If such a client has connected too late for [Offered.Accept] to
+// return its connection, withdraw closes that connection.
 func (o *Offered) withdraw() {
 	_, stillOpen := offers.LoadAndDelete(o.Subject)
 	if !stillOpen && o.inMemory != nil { // a client has taken the offer, and Accept has not returned its connection
@@ -31,8 +33,9 @@ func (o *Offered) withdraw() {
 	}
 }
 
-// takeFromPeer waits for frames of the other end, and exchanges its send buffer for the consumed read buffer. There are
-// no heartbeats, because one end cannot die or freeze without the other.
+// takeFromPeer is the read of a connection whose other end is in the same process. It waits until the other end has
+// buffered frames, and then swaps the other end's send buffer with this end's consumed read buffer, so that nothing is
+// copied. Such a connection needs no heartbeats, because one end cannot die or freeze without the other.
 func (c *Conn) takeFromPeer() error {
 	for peer := c.peer; ; {
 		peer.mu.Lock()

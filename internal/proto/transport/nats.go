@@ -43,7 +43,8 @@ func subscribe(nc *nats.Conn, subject, to string) (*natsStream, error) {
 	return stream, err
 }
 
-// load checks a message's number, and makes it the current message.
+// load makes msg the message that Read consumes next. Each message begins with its sequence number, and load returns
+// errGap if a message is missing. A message without a number ends the stream, and yields [io.EOF].
 func (s *natsStream) load(msg *nats.Msg) error {
 	s.received++
 	switch {
@@ -80,6 +81,8 @@ func (s *natsStream) Read(p []byte) (n int, err error) {
 	}
 }
 
+// Write publishes p in messages of at most chunkMax bytes. It numbers the messages, so that the other end notices if
+// NATS drops one.
 func (s *natsStream) Write(p []byte) (n int, err error) {
 	for n < len(p) && err == nil {
 		chunk := p[n:min(len(p), n+chunkMax)]

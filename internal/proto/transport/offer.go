@@ -29,8 +29,10 @@ type Offered struct {
 	listener net.Listener // nil: there is no socket
 }
 
-// Make offers a connection, at a subject below prefix, to a client that listens at inbox. via is the URL of the owner's
-// NATS server, or several separated by commas. The caller must then call [Offered.Accept].
+// Make prepares the owner's end of a connection to a client that listens at the NATS subject inbox. The owner listens
+// at a random subject below prefix, and if possible also at a unix socket. via is the URL of the owner's NATS server,
+// or several URLs separated by commas. The caller must send the result's Offer to the client, and then call
+// [Offered.Accept].
 func Make(ctx context.Context, nc *nats.Conn, prefix, inbox, via string) (*Offered, error) {
 	o := &Offered{Offer: Offer{Subject: prefix + rand.Text()}, inMemory: make(chan *Conn, 1)}
 	var err error
@@ -85,7 +87,8 @@ type Dialer struct {
 	Memory bool
 }
 
-// Dial is [Dial] with options.
+// Dial opens a client's connection to the owner of a directory. request must send the client's inbox subject to the
+// owner, and return the owner's offer, which says how to connect.
 func (d Dialer) Dial(ctx context.Context, nc *nats.Conn, request func(inbox string) (Offer, error)) (*Conn, error) {
 	stream, err := subscribe(nc, nc.NewInbox(), "")
 	if err != nil {
@@ -132,7 +135,9 @@ type Socket struct {
 	Ports []string `json:"ports"`
 }
 
-// listen opens the socket. It returns nil if that is not possible.
+// listen opens the unix socket that a client on this machine may use instead of NATS, and returns its description and
+// its listener. via has the URLs of the owner's NATS servers, separated by commas. Both results are nil if the socket
+// cannot be opened, the system is not Linux, or no URL has a port.
 func listen(ctx context.Context, via string) (*Socket, net.Listener) {
 	s := &Socket{Name: "@tidemark-" + rand.Text(), Knock: rand.Text(), Answer: rand.Text()}
 	for one := range strings.SplitSeq(via, ",") {
@@ -150,7 +155,8 @@ func listen(ctx context.Context, via string) (*Socket, net.Listener) {
 	return s, l
 }
 
-// accept delivers the first connection that presents the secret, and closes the listener when ctx ends.
+// accept sends to accepted the first connection that presents the client's secret, s.Knock, after answering it with the
+// owner's secret. It closes all other connections, and closes the listener when ctx ends.
 func (s *Socket) accept(ctx context.Context, l net.Listener, accepted chan<- net.Conn) {
 	context.AfterFunc(ctx, func() { _ = l.Close() })
 	for {
@@ -169,8 +175,10 @@ func (s *Socket) accept(ctx context.Context, l net.Listener, accepted chan<- net
 	}
 }
 
-// usableFrom reports whether a client whose NATS server has an address may use the socket, which may be nil. The name
-// must be abstract, so that an offer cannot send the client to a socket in the file system.
+// usableFrom reports whether a client that is connected to the NATS server at the address server may use the socket. s
+// may be nil. The port must be that of one of the owner's servers, because the client otherwise goes through a tunnel
+// or proxy, which it must not bypass. The socket's name must be abstract, so that an offer cannot send the client to a
+// socket in the file system.
 func (s *Socket) usableFrom(server string) bool {
 	_, port, _ := net.SplitHostPort(server)
 	return s != nil && slices.Contains(s.Ports, port) && strings.HasPrefix(s.Name, "@")

@@ -37,7 +37,8 @@ var (
 	backupName    = regexp.MustCompile(`^backup-.+-[0-9]{8}T[0-9]{6}Z-[0-9a-f]{16}$`)
 )
 
-// IsDeleted reports whether an image is nothing but a deleted volume. One that has a further name is wanted.
+// IsDeleted reports whether an image is only the remains of a volume that a driver has deleted. An image that has a
+// second name is still in use under that name, and does not count.
 func IsDeleted(names []string, metadata map[string]string) bool {
 	return len(names) == 1 && deletedName.MatchString(names[0]) && metadata[KeyRecord] != ""
 }
@@ -47,8 +48,9 @@ func IsPresent(name string, metadata map[string]string) bool {
 	return metadata[KeyRecord] != "" && !strings.Contains(name, DraftInfix) && !deletedName.MatchString(name)
 }
 
-// OwnsDirectory reports whether the directory's history and schedule may go with an image. Release 0.3.0 has not set the
-// key, so without it any volume that a driver has made is an owner.
+// OwnsDirectory reports whether the volume with the given UUID owns its directory, so that the directory's history and
+// schedule may be deleted with the volume. Release 0.3.0 did not set [KeyOwnsDirectory]. Without that key, any volume
+// that a driver has made counts as an owner.
 func OwnsDirectory(uuid string, metadata map[string]string) bool {
 	if owns, ok := metadata[KeyOwnsDirectory]; ok {
 		return owns == uuid
@@ -56,7 +58,8 @@ func OwnsDirectory(uuid string, metadata map[string]string) bool {
 	return IsDriversRecord(metadata[KeyRecord])
 }
 
-// IsDriversRecord tells the record that a driver writes from the one with which an operator adopts an image.
+// IsDriversRecord reports whether text, the value of [KeyRecord], was written by a volume driver. A driver records the
+// time of creation, while an operator's record that adopts an existing image does not.
 func IsDriversRecord(text string) bool {
 	var record struct {
 		Created string `json:"created"`
@@ -64,8 +67,10 @@ func IsDriversRecord(text string) bool {
 	return json.Unmarshal([]byte(text), &record) == nil && record.Created != ""
 }
 
-// IsAutomatic reports whether a snapshot goes with its volume, unless it is protected: one of a driver's own, of the
-// volumes' schedule or a tree's, or the base of the next backup. group is set for a snapshot of the whole directory.
+// IsAutomatic reports whether a snapshot was taken automatically, and so may be deleted with its volume unless it is
+// protected. That applies to a driver's temporary snapshots, to those of the volumes' schedule or of a tree's schedule,
+// and to those taken for a backup. group is set for a snapshot of the whole directory. ofTree reports whether a
+// schedule belongs to a tree of directories.
 func IsAutomatic(snapshot string, group bool, ofTree func(schedule string) bool) bool {
 	if !group {
 		return strings.HasPrefix(snapshot, WorkPrefix)
