@@ -91,8 +91,8 @@ type command struct {
 	kubernetes *kube.Client
 }
 
-// parse adds the flags that all commands have, and reads the arguments. No address has a default, and only the flags
-// of keys may be empty.
+// parse adds the flags that all commands have, parses the arguments, and creates the Kubernetes client. Every flag
+// except --creds and --nats-ca must have a value. No address has a default.
 func (c *command) parse() (err error) {
 	f := c.flags
 	f.StringVar(&c.url, "nats-url", "", "the site's NATS `URL`, or those of its nodes with commas")
@@ -145,7 +145,9 @@ func (c *command) node(ctx context.Context) error {
 	})
 }
 
-// serve runs a service of the driver. It does not wait for the site: a node must be able to release volumes without it.
+// serve parses the flags, and runs the CSI service that service builds, on a unix socket, until ctx ends. It does not
+// wait for the connection to the site, because a Kubernetes node must be able to release its volumes while the site is
+// down.
 func (c *command) serve(ctx context.Context, service func(*volume.Site, driver.Fence) driver.Service) error {
 	socket := c.flags.String("socket", "", "`path` of the unix socket at which to serve")
 	creds := c.flags.String("creds", "", "`file` with a key in the role driver")
@@ -176,7 +178,8 @@ func (c *command) serve(ctx context.Context, service func(*volume.Site, driver.F
 	return driver.Serve(ctx, l, service(volume.NewSite(site.Conn()), fence), version(), c.log)
 }
 
-// listen opens a unix socket, in place of one that a killed driver has left.
+// listen listens on a unix socket at path. It replaces a socket file that a killed driver has left, but fails if
+// another process still listens there.
 func listen(ctx context.Context, path string) (net.Listener, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", path)
 	if err == nil {

@@ -13,8 +13,8 @@ type Mapper interface {
 	// gateway, it returns that device, also if its state is [Failed] or [Dead]. In another mode it fails with exists.
 	//
 	// It fails with not_found if there is no such image, with read_only if it cannot be written, and with a [*HeldError]
-	// if it has another writer. An image with a loss is refused with version_mismatch, and a message that names
-	// `client clear`. If ctx ends, the device may still appear.
+	// if it has another writer. If the gateway has recorded that the image may have lost acknowledged writes, Map fails with
+	// version_mismatch, and a message that names `client clear`. If ctx ends, the device may still appear.
 	Map(ctx context.Context, req Request) (Device, error)
 	// Unmap flushes and removes a device, and gives up the right to write. name is the image, the device's path or its
 	// link. It fails with not_found if that is not mapped, and with busy if the device is mounted or open.
@@ -33,8 +33,9 @@ type Request struct {
 	// Additional asks for a new device even if the image has one. The gateway refuses a second writer, unless the image is
 	// shared.
 	Additional bool `json:"additional,omitempty"`
-	// Unattended says that a program unmaps the device, and maps the image again, whatever errors it has returned. Those may
-	// have reached only an unmount. So a loss stays until an operator clears it.
+	// Unattended says that a program unmaps the device and maps the image again, whatever errors the device has returned.
+	// Perhaps only an unmount has seen those errors. So the unmap does not clear the gateway's record of lost writes, which
+	// stays until an operator clears it.
 	Unattended bool `json:"unattended,omitempty"`
 }
 

@@ -63,7 +63,8 @@ type imageFile struct {
 	size   atomic.Uint64
 }
 
-// attachFUSE makes a loop device on a FUSE file.
+// attachFUSE creates the block device that r describes, as a loop device on the only file of a private FUSE file
+// system. A goroutine passes the reads and writes of that file to the gateway, until the kernel removes the device.
 func attachFUSE(r *record, toGateway *relay) (*kernelEnd, error) {
 	connection, root, err := mountFUSE()
 	if err != nil {
@@ -103,8 +104,9 @@ func attachFUSE(r *record, toGateway *relay) (*kernelEnd, error) {
 	return &kernelEnd{path: path, resize: resize, gone: gone}, nil
 }
 
-// mountFUSE returns a FUSE connection and the root of its file system. The file system is attached to no folder, so no
-// mount namespace can keep a copy of it, and it ends with its last open file.
+// mountFUSE creates a FUSE file system, and returns the file descriptors of its connection to the kernel and of its
+// root folder. The file system is not attached to any mount point, so no mount namespace can keep a copy of it, and it
+// ends when its last open file is closed.
 func mountFUSE() (connection, root int, err error) {
 	system, err := unix.Fsopen("fuse", unix.FSOPEN_CLOEXEC)
 	if err != nil {
@@ -146,8 +148,9 @@ func (f *imageFile) serve() {
 	}
 }
 
-// execute begins the request in a message of the kernel, whose layout is that of linux/fuse.h. The caller may reuse the
-// message afterwards.
+// execute starts to execute one FUSE request of the kernel. in is the request's message, whose layout is defined in
+// linux/fuse.h. A request that goes to the gateway is answered later. The caller may reuse in as soon as execute
+// returns.
 func (f *imageFile) execute(in []byte) {
 	order := binary.NativeEndian
 	operation := order.Uint32(in[4:])
@@ -173,13 +176,13 @@ func (f *imageFile) execute(in []byte) {
 			MaxBackground: fuseRequestsMax, CongestionThreshold: fuseRequestsMax,
 			MaxWrite: fuseBytesMax, MaxPages: uint16(fuseBytesMax / os.Getpagesize()),
 		})
-	case fuseLookup: // only this process can reach the folder
+	case fuseLookup: // the name needs no check, because only this process can reach the folder
 		f.reply(id, 0, fuse.EntryOut{NodeId: fileNode, EntryValid: math.MaxInt32, Attr: f.attributes(fileNode)})
 	case fuseGetAttr:
 		f.reply(id, 0, fuse.AttrOut{AttrValid: math.MaxInt32, Attr: f.attributes(node)})
 	case fuseStatFS: // without it the loop device offers no discard
 		f.reply(id, 0, fuse.StatfsOut{Bsize: discardBytes, Frsize: discardBytes})
-	case fuseOpen: // the device has a cache already
+	case fuseOpen: // the file bypasses the page cache, because the loop device has a cache already
 		f.reply(id, 0, fuse.OpenOut{OpenFlags: fuse.FOPEN_DIRECT_IO | fuse.FOPEN_PARALLEL_DIRECT_WRITES | fuse.FOPEN_NOFLUSH})
 	case fuseForget, fuseBatchForget, fuseInterrupt: // they take no reply
 	default:
@@ -194,7 +197,8 @@ func (f *imageFile) attributes(node uint64) fuse.Attr {
 	return fuse.Attr{Ino: node, Mode: unix.S_IFREG | 0o600, Nlink: 1, Size: f.size.Load(), Blksize: discardBytes}
 }
 
-// transfer relays a write or, if there is no data, a read.
+// transfer passes a read or a write of the kernel to the gateway, and replies to the kernel once the gateway has
+// answered. id identifies the kernel's request. data holds the bytes of a write, and is empty for a read.
 func (f *imageFile) transfer(id, offset uint64, length uint32, data []byte) {
 	// One buffer has the reply's header, and after it the data that is read or written.
 	const writeOutBytes = 8
@@ -217,12 +221,13 @@ func (f *imageFile) transfer(id, offset uint64, length uint32, data []byte) {
 			out = binary.NativeEndian.AppendUint32(out[:fuseOutBytes], length)
 			out = binary.NativeEndian.AppendUint32(out, 0)
 		}
-		_ = f.send(out, id, -int32(statusOf(errno))) // serve sees the end of the file system too
+		_ = f.send(out, id, -int32(statusOf(errno))) // if the file system has ended, serve notices that too
 	}
 	f.relay.submit(r)
 }
 
-// zero relays an fallocate, into which a loop device turns discards and the writing of zeroes, and waits for it.
+// zero discards or zeroes a range of the image, waits for the gateway's answers, and returns the status for the kernel.
+// A loop device turns both kinds of request into an fallocate of its file, and mode holds the flags of that call.
 func (f *imageFile) zero(offset, length uint64, mode uint32) (status unix.Errno) {
 	r := wire.Request{Command: wire.CmdTrim} // a trimmed range of an image reads as zeroes
 	switch mode &^ unix.FALLOC_FL_KEEP_SIZE {
@@ -242,8 +247,8 @@ func (f *imageFile) zero(offset, length uint64, mode uint32) (status unix.Errno)
 	return status
 }
 
-// statusOf returns the kernel's error for a gateway's: ENOSPC, or else EIO. Any other could make the kernel stop sending
-// that kind of request.
+// statusOf converts a gateway's error to the error that the kernel gets: ENOSPC stays, and every other error becomes
+// EIO. Any other error number could make the kernel stop sending that kind of request.
 func statusOf(errno wire.Errno) unix.Errno {
 	switch errno {
 	case 0:
@@ -258,15 +263,16 @@ func statusOf(errno wire.Errno) unix.Errno {
 // grow makes the file larger. An image cannot shrink while it is mapped.
 func (f *imageFile) grow(size uint64) error {
 	f.size.Store(size)
-	// The kernel ignores new attributes of a file that is being written, but not data beyond its end. No read sees that
-	// byte, because all bypass the cache.
+	// The kernel ignores a new size in the attributes of a file that is being written. But it does extend the file when it
+	// is given data beyond the end, so a zero is stored in its cache as the new last byte. No read sees that zero, because
+	// all reads bypass the cache.
 	lastByte := fuseMessage(fuse.NotifyStoreOut{Nodeid: fileNode, Offset: size - 1, Size: 1}, byte(0))
 	invalidation := fuseMessage(fuse.NotifyInvalInodeOut{Ino: fileNode})
 	return errors.Join(f.send(lastByte, 0, fuseNotifyStore), f.send(invalidation, 0, fuseNotifyInvalidate))
 }
 
 func (f *imageFile) reply(id uint64, status unix.Errno, body ...any) {
-	_ = f.send(fuseMessage(body...), id, -int32(status)) // serve sees the end of the file system too
+	_ = f.send(fuseMessage(body...), id, -int32(status)) // if the file system has ended, serve notices that too
 }
 
 // fuseMessage encodes values of fixed size, after room for the header.
@@ -278,7 +284,9 @@ func fuseMessage(body ...any) []byte {
 	return out
 }
 
-// send fills in the header of a message, and writes that. A notification has no id, and its kind as the status.
+// send fills in the header at the start of out, and writes the message to the kernel. For a reply, id is that of the
+// request, and status is 0 or a negated error number. For a notification, id is 0, and status is the kind of
+// notification.
 func (f *imageFile) send(out []byte, id uint64, status int32) error {
 	binary.NativeEndian.PutUint32(out, uint32(len(out)))
 	binary.NativeEndian.PutUint32(out[4:], uint32(status))

@@ -54,17 +54,21 @@ type helper struct {
 	imageSize uint64 // the record has the device's size
 }
 
-// RunHelper is the whole work of a helper, and returns its exit code. It reads its record from the standard input, and
-// gives up if that is closed before the gateway has answered. It ends when the kernel has removed the device.
+// RunHelper is the main function of a helper, the process that serves one block device, and returns the exit code. It
+// reads the device's record from the standard input, creates the device, and prints a report for [Host.Map]. It gives
+// up if the standard input is closed before the gateway has answered. After a successful start, it runs until the
+// kernel has removed the device.
 func RunHelper() int {
 	// A hang-up or a shutdown must not take the disk from a mounted file system.
 	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGTERM, unix.SIGPIPE)
 	unix.Umask(0o022)
-	runtime.GOMAXPROCS(1) // it only copies, and a second thread would be woken for work that the first has done by then
+	runtime.GOMAXPROCS(1) // a helper only copies data: a second thread would wake to find the work done by the first
 
 	h := &helper{log: slog.New(slog.NewTextHandler(os.Stderr, nil)), resized: make(chan struct{}, 1)}
 	h.relay.pending = map[uint64]*request{}
-	h.relay.telling = func() { _ = h.update(func(r *record) { r.Told = true }) } // without the record, a loss stays
+	// Told records that the device's user has seen an EIO. If it cannot be saved, the only effect is that the unmap does
+	// not clear the gateway's record of lost writes.
+	h.relay.telling = func() { _ = h.update(func(r *record) { r.Told = true }) }
 	if err := json.NewDecoder(io.LimitReader(os.Stdin, callMax)).Decode(&h.record); err != nil || h.record.ID == "" {
 		h.log.Error("a helper is started by `tidemark map`, not by hand", "error", err)
 		return 2
@@ -77,7 +81,7 @@ func RunHelper() int {
 		unwanted()
 	}()
 	err := h.start(ctx, wanted)
-	_ = unix.Close(lockDescriptor)
+	_ = unix.Close(lockDescriptor) // the image's lock, inherited from Map
 
 	h.mu.Lock()
 	result := report{Device: h.record.Device, Error: failureOf(explain(err)), Warnings: h.warnings}
@@ -99,13 +103,16 @@ func (h *helper) warn(what string, err error) {
 	h.warnings = append(h.warnings, warning{What: what, Error: err.Error()})
 }
 
-// start gets the mapping, and makes the device. wanted bounds the wait for the gateway. After an error, the caller of
-// Map removes whatever exists.
+// start asks the gateway to map the image, and creates the block device and its symbolic link. It stops waiting for the
+// gateway when the context wanted ends. start does not clean up after an error, because [Host.Map], in the parent
+// process, removes whatever exists.
 func (h *helper) start(ctx, wanted context.Context) error {
 	if err := ioflusher.Set(); err != nil {
 		h.warn(ioflusher.Warning, err)
 	}
-	_ = os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0) // it needs the same right, and frees next to nothing
+	// Exempt the helper from the OOM killer, which would free next to nothing by killing it. This needs the same privilege
+	// as ioflusher.Set, so a failure gets no warning of its own.
+	_ = os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0)
 
 	isFinal := func(err error) bool {
 		code := fault.CodeOf(err)
@@ -150,7 +157,8 @@ func (h *helper) start(ctx, wanted context.Context) error {
 	return nil
 }
 
-// attach makes the device with r's driver or, if it names none, with the first that works. It sets that driver.
+// attach creates the block device with the driver that r names. If r names no driver, attach tries NBD and then FUSE,
+// and stores its choice in r.Driver.
 func (h *helper) attach(r *record) (*kernelEnd, error) {
 	switch r.Driver {
 	case NBD:
@@ -181,8 +189,8 @@ func (h *helper) snapshot() *record {
 	return new(h.record)
 }
 
-// update changes the record, and stores it if it differs. Only `map list` reads the result, so most callers continue after
-// an error, which update logs.
+// update applies change to the device's record, and saves the record if it has changed. It logs a change of the
+// device's state. The device works even if its saved record is out of date, so most callers continue after an error.
 func (h *helper) update(change func(*record)) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -197,7 +205,9 @@ func (h *helper) update(change func(*record)) error {
 	return h.record.save()
 }
 
-// resume returns a new connection to the gateway, however long that takes, or why the device cannot continue.
+// resume reconnects to the gateway after the device's connection has broken, however long that takes, and keeps the
+// state in the device's record current. It returns an error if the gateway answers that the mapping has ended, in which
+// case the device cannot continue.
 func (h *helper) resume(ctx context.Context) (io.ReadWriteCloser, error) {
 	setState := func(state State, reason string) {
 		err := h.update(func(r *record) {
@@ -232,8 +242,9 @@ func (h *helper) resume(ctx context.Context) (io.ReadWriteCloser, error) {
 	return rawSocket(conn), nil
 }
 
-// keepUp gives the device the image's size, and returns memory to the system when requests have ceased. It returns when
-// the device is gone. A resize may wait for requests, so the relay's goroutine cannot do it.
+// keepUp does the helper's background work until the kernel has removed the device. It grows the device when the image
+// has grown, and returns memory to the system when the device has become idle. A resize may wait until pending requests
+// are answered, so it cannot run in the relay's goroutine, which delivers the answers.
 func (h *helper) keepUp() {
 	tick := time.NewTicker(upkeepInterval)
 	defer tick.Stop()

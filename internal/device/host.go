@@ -50,7 +50,9 @@ func (h Host) withDefaults() (_ Host, err error) {
 	return h, nil
 }
 
-// reusable returns the device that answers a request, or nil if a new one is needed.
+// reusable returns the record of an existing device that satisfies a request to map an image through gateway, or nil if
+// a new device is needed. It fails if the image's name is mapped already, but in the other mode (read-only or
+// writable), or to an image other than the one that the request means.
 func reusable(all []*record, req Request, gateway string) (*record, error) {
 	all = filter(all, func(r *record) bool { return r.Image == req.Image && r.Gateway == gateway })
 	if req.Additional || len(all) == 0 {
@@ -72,8 +74,8 @@ func reusable(all []*record, req Request, gateway string) (*record, error) {
 	}
 }
 
-// best returns the device that an image's name stands for, or nil if there is none: one that works before one that does
-// not, then a writable one, then the newest.
+// best chooses among the devices of one image, and returns nil if there are none. It prefers a device that works to a
+// failed or dead one, then a writable device to a read-only one, and then the newest device.
 func best(all []*record) *record {
 	if len(all) == 0 {
 		return nil
@@ -91,8 +93,9 @@ func best(all []*record) *record {
 	return slices.MaxFunc(all, func(a, b *record) int { return cmp.Or(rank(a)-rank(b), a.Created.Compare(b.Created)) })
 }
 
-// named returns the device that a name stands for: its path, its link or its image. Of an image's several devices it
-// takes the only one of the given gateway.
+// named returns the record of the device that name identifies. name is a device's path, its symbolic link, or the name
+// of its image. If several devices match, named prefers the only one that uses the given gateway, and then the only one
+// that still exists. It fails if no device matches, or if name stays ambiguous.
 func named(all []*record, name, gateway string) (*record, error) {
 	found := filter(all, func(r *record) bool { return name == r.Image || (name != "" && (name == r.Path || name == r.Link)) })
 	if own := filter(found, func(r *record) bool { return r.Gateway == gateway }); len(own) == 1 {

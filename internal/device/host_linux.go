@@ -34,7 +34,8 @@ const (
 	undoTimeout = 3 * time.Second
 )
 
-// Map implements [Mapper].
+// Map implements [Mapper]. It returns the image's existing block device if that suits the request. Otherwise it starts
+// a helper, the process that creates and serves a new device.
 func (h Host) Map(ctx context.Context, req Request) (_ Device, err error) {
 	name, err := events.ParseImage(req.Image)
 	if err != nil {
@@ -56,12 +57,12 @@ func (h Host) Map(ctx context.Context, req Request) (_ Device, err error) {
 		return Device{}, err
 	}
 	for _, r := range all {
-		if r.formerPath != "" { // the new device may get that path
+		if r.formerPath != "" { // r's device is gone, and the new device may get the path to which r's link still points
 			h.unlinkDead(ctx, r)
 		}
 	}
 
-	// A record without a device is what a killed Map, or a device that is gone, has left.
+	// A record without a path is a leftover, either of a Map that was killed or of a device that is gone.
 	all = filter(all, func(r *record) bool { return r.Image == req.Image })
 	for _, r := range filter(all, func(r *record) bool { return r.Path == "" }) {
 		h.undo(ctx, r)
@@ -94,14 +95,16 @@ func (h Host) Map(ctx context.Context, req Request) (_ Device, err error) {
 	return result.Device, nil
 }
 
-// unlinkDead takes the link from a dead device, so that it never leads to the next one with that number.
+// unlinkDead makes the image's symbolic link stop pointing to a device whose helper process has ended. The kernel
+// reuses device numbers, so the link could otherwise lead to the device of another image.
 func (h Host) unlinkDead(ctx context.Context, r *record) {
 	if err := r.relink(ctx); err != nil {
 		h.Log.Warn("the link of a dead device stays", "link", r.Link, "error", err)
 	}
 }
 
-// interrupted returns ctx's error if that was canceled. After a timeout, the helper's error says more.
+// interrupted returns the error of ctx if ctx was canceled, and otherwise nil. It ignores a timeout, because the helper
+// process then reports an error that says more.
 func interrupted(ctx context.Context) error {
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return ctx.Err()
@@ -109,7 +112,9 @@ func interrupted(ctx context.Context) error {
 	return nil
 }
 
-// startHelper stores a record, starts its helper, and returns the helper's report.
+// startHelper saves the record of a new device, starts the helper process that will serve the device, and returns the
+// helper's report on whether it has created the device. locked is the file that holds the image's lock, and the helper
+// inherits it.
 func (h Host) startHelper(ctx context.Context, r *record, locked *os.File) (result report, err error) {
 	if len(h.Helper) == 0 {
 		program, err := os.Executable()
@@ -167,8 +172,9 @@ func startWithPipes(cmd *exec.Cmd) (io.WriteCloser, io.Reader, error) {
 	return in, out, cmd.Start()
 }
 
-// undo removes what a failed map, or a device that is gone, has left. It does not wait for a gateway that is away, which
-// ends the mapping later by itself.
+// undo cleans up after a map that has failed, or after a device that is gone. It removes the block device if there is
+// one, the mapping at the gateway, the symbolic link and the record. It does not wait for an unreachable gateway,
+// because that gateway later ends the mapping by itself.
 func (h Host) undo(ctx context.Context, r *record) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
@@ -182,7 +188,8 @@ func (h Host) undo(ctx context.Context, r *record) {
 	}
 }
 
-// Unmap implements [Mapper].
+// Unmap implements [Mapper]. It removes the block device, and then tells the gateway to release the image. If the
+// gateway does not confirm the release, or if the image may lack writes, Unmap only logs a warning.
 func (h Host) Unmap(ctx context.Context, name string) (err error) {
 	if h, err = h.withDefaults(); err != nil {
 		return err
@@ -192,7 +199,7 @@ func (h Host) Unmap(ctx context.Context, name string) (err error) {
 		return err
 	}
 	defer locked.Close()
-	if r.State == Dead { // after a refusal too, it may go at its last close
+	if r.State == Dead { // even if this unmap fails with busy, a dead device may vanish when its last user closes it
 		h.unlinkDead(ctx, r)
 	}
 	if err := r.removeDevice(ctx); err != nil {

@@ -48,7 +48,8 @@ func hasID(path string, driver Driver, id string) bool {
 // hasDevice reports whether the record's path is still its device.
 func (r *record) hasDevice() bool { return r.Path != "" && hasID(r.Path, r.Driver, r.ID) }
 
-// findDevice returns the device with an id, or nothing.
+// findDevice searches the kernel's block devices for the one that carries a record's id, and returns its path and
+// driver. Both are empty if there is no such device.
 func findDevice(id string) (path string, _ Driver) {
 	entries, _ := os.ReadDir("/sys/block") // without it, no device was made
 	for _, e := range entries {
@@ -61,16 +62,18 @@ func findDevice(id string) (path string, _ Driver) {
 	return "", ""
 }
 
-// removeDevice has the kernel remove a record's device, unless that is in use.
+// removeDevice has the kernel remove the record's block device. It fails with busy if the device is in use.
 //
-// Only the kernel knows of all users, such as those in other containers. So it is told to remove the device at the last
-// close. If that does not follow, the order is taken back.
+// Only the kernel knows all users of a device, such as those in other containers. So removeDevice tells the kernel to
+// remove the device when its last user closes it. If the device has not gone within closeTimeout, removeDevice cancels
+// that order.
 func (r *record) removeDevice(ctx context.Context) error {
 	errInUse := fault.New(fault.Busy, "%s (%s) is in use: unmount it, and end the programs that have it open", r.Path, r.Image)
 	isGone := func() bool { return !r.hasDevice() }
 
 	if r.Driver == NBD && r.State == Dead && !isGone() {
-		// The requests that the helper had taken would wait forever, and so would an unmount.
+		// The device's helper process has ended. Without a disconnect, the requests that the helper had received would wait
+		// forever, and so would an unmount.
 		if err := disconnectNBD(r.Path); err != nil {
 			return err
 		}
@@ -93,7 +96,8 @@ func (r *record) removeDevice(ctx context.Context) error {
 	return explain(err)
 }
 
-// removeAtLastClose opens the device with flags, and sets whether the kernel removes it when it is closed by all.
+// removeAtLastClose sets whether the kernel removes the record's block device when its last user closes it. To do so,
+// it opens the device, with flags as additional flags of open(2). It does nothing if the device is gone.
 func (r *record) removeAtLastClose(flags int, remove bool) error {
 	if !r.hasDevice() {
 		return nil
@@ -104,7 +108,7 @@ func (r *record) removeAtLastClose(flags int, remove bool) error {
 	}
 	defer unix.Close(fd)
 	switch {
-	case !r.hasDevice(): // from here on, its number cannot pass to another
+	case !r.hasDevice(): // checked again, because only while the device is open can no other device take its number
 		return nil
 	case r.Driver == NBD:
 		return disconnectNBDAtLastClose(r.Path, r.ID, remove)

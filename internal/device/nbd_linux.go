@@ -43,14 +43,16 @@ const (
 
 var errNoNBD = errors.New("the module nbd is not loaded, or this is not the host's network namespace")
 
-// loadNBD loads the kernel's NBD client, and reports whether it has. Only newer kernels do that by themselves when they
-// are asked for the client. It uses the program that they would use, and so obeys an administrator's blacklist.
+// loadNBD loads the kernel module nbd, and reports whether that has succeeded. Only newer kernels load the module by
+// themselves when a program asks for the NBD client. loadNBD runs the same modprobe program as the kernel would, and so
+// obeys an administrator's blacklist.
 func loadNBD() bool {
 	modprobe, err := os.ReadFile("/proc/sys/kernel/modprobe")
 	return err == nil && exec.Command(strings.TrimSpace(string(modprobe)), "-q", "-b", "nbd").Run() == nil
 }
 
-// commandNBD sends a command to the kernel's NBD client.
+// commandNBD sends a netlink command to the kernel's NBD client. fill adds the command's attributes. Only nbdConnect
+// has a reply, whose encoded attributes commandNBD returns.
 func commandNBD(command uint8, fill func(*netlink.AttributeEncoder)) (reply []byte, _ error) {
 	conn, err := genetlink.Dial(nil)
 	if err != nil {
@@ -116,8 +118,9 @@ func disconnectNBDAtLastClose(path, id string, disconnect bool) error {
 	return reconfigureNBD(path, id, nbdClientFlags, 0)
 }
 
-// attachNBD makes a device of the kernel's NBD client. The kernel gets a socket to this process and not one to the
-// gateway, so it never sees a connection break.
+// attachNBD creates the block device that r describes, with the kernel's NBD client. The kernel gets a socket to this
+// process, which relays the requests to the gateway. So the kernel does not notice when the connection to the gateway
+// breaks.
 func attachNBD(r *record, toGateway *relay) (*kernelEnd, error) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -151,7 +154,8 @@ func attachNBD(r *record, toGateway *relay) (*kernelEnd, error) {
 	return &kernelEnd{path: path, resize: resize, gone: gone}, nil
 }
 
-// connectNBD gives a socket to an unused device, and returns its path.
+// connectNBD has the kernel set up an unused NBD device that sends its requests to socket, and returns the device's
+// path.
 func connectNBD(r *record, socket int) (string, error) {
 	flags := uint64(wire.FlagHasFlags | wire.FlagSendFlush | wire.FlagSendFUA | wire.FlagSendTrim | wire.FlagSendWriteZeroes)
 	if r.ReadOnly {
@@ -183,7 +187,8 @@ func connectNBD(r *record, socket int) (string, error) {
 	return "", errors.Join(errors.New("the kernel has not named the NBD device"), err)
 }
 
-// serveKernel relays the kernel's requests until it disconnects. The device's queue bounds how many are pending.
+// serveKernel reads the kernel's NBD requests from conn, passes them to the gateway, and writes the replies back, until
+// the kernel disconnects. It needs no limit on pending requests, because the device's queue in the kernel bounds them.
 func serveKernel(conn net.Conn, toGateway *relay) {
 	defer conn.Close()
 	var replying sync.Mutex

@@ -18,8 +18,9 @@ func newRawIO(c syscall.Conn) rawIO {
 	return rawIO{conn}
 }
 
-// call makes the system call trap on p. wait is the connection's Read or Write, which repeats the call when the descriptor
-// is ready.
+// call makes the read or write system call with the number trap on the buffer p, and returns the number of bytes
+// transferred. wait is the Read or Write method of a [syscall.RawConn]. If the descriptor is not ready, that method
+// waits until it is, and repeats the system call.
 func (rawIO) call(wait func(func(fd uintptr) bool) error, trap uintptr, p []byte) (int, error) {
 	var n uintptr
 	var errno unix.Errno

@@ -11,7 +11,8 @@ import (
 	"tidemark/internal/proto/deviceproto"
 )
 
-// record is a device as its state folder has it. Helpers keep running through upgrades: only add to it.
+// record describes a device, and is stored as a file in the state folder. Helpers keep running through upgrades, so
+// several releases share the format: only add fields to it.
 type record struct {
 	Device
 	ID       string               `json:"id"`
@@ -38,10 +39,12 @@ func (r *record) save() error {
 	return os.Rename(r.file(".new"), r.file(".json"))
 }
 
-// request returns the device's message to its gateway.
+// request builds the message with which a device asks its gateway to map, resume or unmap the image.
 func (r *record) request(verb deviceproto.Verb) deviceproto.Request {
 	req := deviceproto.Request{Verb: verb, ID: r.ID, Image: r.Image, ReadOnly: r.ReadOnly, Wanted: r.Wanted}
-	// The device's user has got the error of its failure, so the unmap may end that loss.
+	// A gateway refuses to map an image that may have lost writes. If the device has reported its failure to its user with
+	// an EIO (Told), the user knows of the loss, so the unmap may lift that refusal. This does not apply if a program unmaps
+	// and maps regardless of errors (Unattended).
 	failureWasSeen := r.Told && !r.Unattended && !r.ReadOnly
 	if verb == deviceproto.Unmap && failureWasSeen {
 		req.Failed = &r.Identity

@@ -33,7 +33,9 @@ const (
 // errNoGateway marks the failure to reach a gateway, as opposed to its refusal.
 var errNoGateway = errors.New("no gateway answers")
 
-// ask sends a request to a gateway. After a map or a resume it returns the session's connection.
+// ask sends a request to the gateway at socket, and returns the reply. A successful Map or Resume begins a session, so
+// ask then also returns the connection, which from now on carries the device's NBD requests. In all other cases, the
+// connection is nil.
 func ask(ctx context.Context, socket string, req deviceproto.Request) (reply deviceproto.Reply, _ net.Conn, _ error) {
 	question, _ := json.Marshal(req) // plain data always encode
 	text, conn, err := nbdclient.Private(ctx, "unix", socket, question)
@@ -63,7 +65,8 @@ func ask(ctx context.Context, socket string, req deviceproto.Request) (reply dev
 	return reply, nil, err
 }
 
-// AwaitedPeers asks a gateway which sites the primary of an image should hear from before a guest starts.
+// AwaitedPeers asks a gateway which peer sites the image's primary site should hear from before a guest is started on
+// the image.
 func AwaitedPeers(ctx context.Context, socket, image string) (deviceproto.Awaited, error) {
 	reply, _, err := ask(ctx, socket, deviceproto.Request{Verb: deviceproto.Peers, Image: image})
 	if reply.Awaited == nil {
@@ -78,7 +81,8 @@ func Ask(ctx context.Context, socket string, req deviceproto.Request) (devicepro
 	return reply, err
 }
 
-// ContentVersion asks a gateway for a text that stays the same while a name means the same image with the same content.
+// ContentVersion asks a gateway for a string that identifies the present content of an image. The string stays the same
+// as long as the name refers to the same image and the content of that image is unchanged.
 func ContentVersion(ctx context.Context, socket, image string) (string, error) {
 	reply, _, err := ask(ctx, socket, deviceproto.Request{Verb: deviceproto.Inspect, Image: image})
 	return reply.Version(), err
@@ -98,7 +102,8 @@ type request struct {
 type relay struct {
 	// telling is called whenever the kernel learns that the relay has failed for good, from an EIO.
 	telling func()
-	// endsWithEIO is set if that is the connection's last answer: a gateway fails its requests before it hangs up.
+	// endsWithEIO is set if the connection's last answer was EIO. A gateway fails a device's requests before it hangs up,
+	// so the kernel may have learned of the failure although no request is pending.
 	endsWithEIO bool // used only by the goroutine of run
 
 	buffers sync.Pool  // of *[]byte, for the data of requests
@@ -120,7 +125,8 @@ func (y *relay) buffer(size int) *[]byte {
 	return new(make([]byte, size))
 }
 
-// submit sends a request, or keeps it until the gateway is back. r.done is called once, from any goroutine.
+// submit sends a request of the kernel to the gateway, or keeps the request until the gateway is reachable again. If
+// the device has failed for good, the request fails with EIO. r.done is called exactly once, from any goroutine.
 func (y *relay) submit(r *request) {
 	y.sending.Lock()
 	defer y.sending.Unlock()
@@ -134,7 +140,7 @@ func (y *relay) submit(r *request) {
 	y.mu.Unlock()
 
 	if failed {
-		y.telling()
+		y.telling() // records that the kernel is being told of the failure
 		r.done(wire.EIO)
 	} else if conn != nil {
 		y.send(conn, r)
@@ -166,8 +172,9 @@ func (y *relay) submitted() uint64 {
 	return y.cookie
 }
 
-// run serves the requests through conn, and then through the connections that resume returns. Once that fails, all
-// requests fail.
+// run passes a device's requests to the gateway over conn, and receives the replies. Whenever the connection breaks,
+// run gets a new connection from resume, and resends the unanswered requests. If resume fails, run returns, and all
+// pending and later requests fail with EIO.
 func (y *relay) run(conn io.ReadWriteCloser, resume func() (io.ReadWriteCloser, error)) {
 	replies := bufio.NewReaderSize(nil, readBufferBytes)
 	for {
@@ -195,6 +202,7 @@ func (y *relay) run(conn io.ReadWriteCloser, resume func() (io.ReadWriteCloser, 
 	defer y.sending.Unlock()
 	y.mu.Lock()
 	defer y.mu.Unlock()
+	// Record that the kernel knows of the failure, if the gateway's last reply was an EIO or a request is about to get one.
 	if y.endsWithEIO || len(y.pending) > 0 {
 		y.telling()
 	}
@@ -205,7 +213,8 @@ func (y *relay) run(conn io.ReadWriteCloser, resume func() (io.ReadWriteCloser, 
 	y.failed = true
 }
 
-// resend begins to use a connection, first for the unanswered requests.
+// resend makes conn the relay's connection to the gateway, and sends all unanswered requests over it, in their original
+// order and before any new request.
 func (y *relay) resend(conn io.WriteCloser) {
 	y.sending.Lock()
 	defer y.sending.Unlock()
@@ -221,7 +230,8 @@ func (y *relay) resend(conn io.WriteCloser) {
 	}
 }
 
-// receive completes one request. An error means that the connection is of no more use, and the request stays pending.
+// receive reads one reply of the gateway, and completes the request that it answers. An error means that the connection
+// is unusable. The request then stays pending, to be resent over the next connection.
 func (y *relay) receive(replies *bufio.Reader) error {
 	header, err := replies.Peek(wire.SimpleSize)
 	if err != nil {
@@ -254,8 +264,9 @@ func (y *relay) receive(replies *bufio.Reader) error {
 	return nil
 }
 
-// askUntil repeats a request until it succeeds, final accepts its error, or ctx ends. In the last case it returns the
-// last error that ctx has not caused, if there was one.
+// askUntil repeats a request to the gateway of the device r until the request succeeds, final returns true for its
+// error, or ctx ends. If ctx ends during an attempt, askUntil returns the error of the previous attempt, or a timeout
+// error if there was no previous attempt.
 func askUntil(
 	ctx context.Context, r *record, verb deviceproto.Verb, final func(error) bool,
 ) (reply deviceproto.Reply, conn net.Conn, err error) {

@@ -57,7 +57,8 @@ func Serve(ctx context.Context, l net.Listener, h Host) error {
 	}
 }
 
-// serveCall answers one call. It cancels that if the caller hangs up.
+// serveCall reads one map, unmap or list request from conn, executes it with h, and sends the answer. It cancels the
+// operation if the client closes the connection.
 func serveCall(ctx context.Context, conn net.Conn, h Host) {
 	defer conn.Close()
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)

@@ -16,11 +16,12 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// ShutDown ends all devices before their gateway stops for good. Afterwards they would pause for ever, and the host could
-// neither write its caches to them nor finish its shutdown.
+// ShutDown ends all block devices of the host before their gateway stops for good. Without the gateway, their requests
+// would wait forever, so the host could neither write its caches to the devices nor finish its shutdown.
 //
-// It gives their users one timeout to end, so that it can unmount and unmap the devices. If any is left, it gives the
-// kernel another to write its caches, and then makes those devices fail. It returns an error if either of these fails.
+// It has three steps, each of which may last for timeout. First, it unmounts and unmaps each device as soon as the
+// device's users have ended. If devices remain, it then has the kernel write its caches, and finally makes the
+// remaining devices fail their requests. It returns an error if the second or the third step fails.
 func (h Host) ShutDown(ctx context.Context, timeout time.Duration) (err error) {
 	if h, err = h.withDefaults(); err != nil {
 		return err
@@ -52,7 +53,8 @@ func (h Host) ShutDown(ctx context.Context, timeout time.Duration) (err error) {
 	return errors.Join(syncErr, err)
 }
 
-// within returns when do has, or after the timeout: do may be in a system call that waits for a device.
+// within runs do in a goroutine, and returns its error. When the timeout passes or ctx ends, within returns without
+// waiting for do, because do may be stuck in a system call that waits for a device.
 func within(ctx context.Context, timeout time.Duration, do func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -66,7 +68,8 @@ func within(ctx context.Context, timeout time.Duration, do func(context.Context)
 	}
 }
 
-// forEach is [within] for all records at once.
+// forEach calls do for all records concurrently, and returns the first error. It stops waiting for the calls after the
+// timeout.
 func forEach(ctx context.Context, timeout time.Duration, all []*record, do func(context.Context, *record) error) error {
 	return within(ctx, timeout, func(ctx context.Context) error {
 		var running errgroup.Group
@@ -86,7 +89,7 @@ func (h Host) unmapWhenUnused(ctx context.Context, r *record) error {
 		}
 		if r.hasDevice() {
 			// umount's failure is ignored: the device may not be mounted, and Unmap reports a mount that stays.
-			// Not --recursive: that takes other file systems from their users, even if this one then stays.
+			// --recursive is not used: it would unmount other file systems below this one, even if this one then stays mounted.
 			_ = exec.Command("umount", "--all-targets", r.Path).Run()
 		}
 		if err := h.Unmap(ctx, r.name()); err == nil || fault.CodeOf(err) == fault.NotFound {
@@ -98,7 +101,8 @@ func (h Host) unmapWhenUnused(ctx context.Context, r *record) error {
 	}
 }
 
-// abort makes a device fail its requests.
+// abort kills the helper process of a device and tries to unmap the device, so that its requests fail instead of
+// waiting. It is no error if the device stays because it is still in use.
 func (h Host) abort(ctx context.Context, r *record) error {
 	h.Log.Warn("a device is still in use, or gets no answer: it now fails, as in a crash", "image", r.Image, "device", r.Path)
 	err := r.killHelper(ctx)
@@ -116,12 +120,13 @@ func (r *record) name() string {
 	return cmp.Or(r.Path, r.Image)
 }
 
-// killHelper kills the record's helper, and waits for its end.
+// killHelper kills the helper process that serves the record's device, and waits up to exitTimeout for it to exit.
 func (r *record) killHelper(ctx context.Context) error {
 	if !r.hasHelper() {
 		return nil
 	}
-	// The pid of a helper in a container means another process here. The real helper has the log as its standard error.
+	// If the helper runs in a container, its recorded pid may belong to another process here. So check that the process has
+	// the helper's log file as its standard error.
 	log, logErr := os.Stat(r.file(".log"))
 	stderr, processErr := os.Stat(fmt.Sprintf("/proc/%d/fd/2", r.PID))
 	if logErr != nil || processErr != nil || !os.SameFile(log, stderr) {

@@ -34,7 +34,9 @@ func poll(ctx context.Context, timeout time.Duration, done func() bool) bool {
 	return true
 }
 
-// lock locks a name in a state folder, until all copies of the returned file are closed.
+// lock waits until it has an exclusive lock on name, which is usually an image's name, among all processes that use the
+// state folder. The lock lasts until the returned file is closed, also in each child process that has inherited the
+// file.
 func lock(ctx context.Context, folder, name string) (*os.File, error) {
 	if err := os.MkdirAll(folder, 0o700); err != nil {
 		return nil, explain(err)
@@ -69,7 +71,8 @@ func explain(err error) error {
 	return err
 }
 
-// readRecords returns the records of a state folder, or only those of an image, as the kernel sees them now.
+// readRecords returns the records of the devices in a state folder. If image is not empty, it returns only the records
+// of that image. The record of a device whose helper process has ended is corrected to what the kernel shows now.
 func readRecords(folder, image string) (all []*record, _ error) {
 	entries, err := os.ReadDir(folder)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -96,7 +99,8 @@ func readRecords(folder, image string) (all []*record, _ error) {
 	return all, explain(err)
 }
 
-// observe corrects what a dead helper could not record.
+// observe corrects the record, in memory, if the device's helper process has ended and so no longer updates it. It
+// marks the device as dead, and sets Path to the block device that still exists, or to "" if there is none.
 func (r *record) observe() {
 	if r.hasHelper() {
 		return
@@ -111,7 +115,8 @@ func (r *record) observe() {
 	}
 }
 
-// hasHelper reports whether the device's helper runs. Unlike its pid, a lock means the same in every container.
+// hasHelper reports whether the device's helper process runs. It tests the lock that a helper holds on its log file,
+// because a lock, unlike a pid, means the same in every container.
 func (r *record) hasHelper() bool {
 	log, err := os.Open(r.file(".log"))
 	if err != nil {
@@ -126,8 +131,9 @@ func (r *record) remove() error {
 	return errors.Join(os.RemoveAll(r.file(".log")), os.RemoveAll(r.file(".new")), os.RemoveAll(r.file(".json")))
 }
 
-// relink points the link of a record's image to its best device, or removes it if there is none. A dead device gets no
-// link, because no helper removes that when the device's number passes to another.
+// relink points the symbolic link of the record's image to the device that [best] prefers among the image's devices, or
+// removes the link if there is no such device. A device whose helper process has ended never gets the link, because no
+// process would remove the link when the kernel gives that device's number to another device.
 func (r *record) relink(ctx context.Context) error {
 	locked, err := lock(ctx, r.Folder, "the links")
 	if err != nil {
@@ -172,8 +178,9 @@ func removeLink(link, top string) error {
 	return nil
 }
 
-// tellUdev records whether a device has its image's link, and has udev read that. systemd mounts a path under /dev only
-// after udev has announced it.
+// tellUdev writes or removes the file from which the udev rule learns the device's symbolic link, and has udev process
+// the device again. hasLink says whether the image's link points to this device. udev must know the link because
+// systemd mounts a path under /dev only after udev has announced that path.
 func (r *record) tellUdev(hasLink bool) error {
 	path := cmp.Or(r.Path, r.formerPath)
 	if path == "" {
@@ -195,7 +202,7 @@ func (r *record) tellUdev(hasLink bool) error {
 
 	_, statErr := os.Stat("/run/udev/control")
 	udevRuns := statErr == nil
-	if err != nil || !udevRuns || r.Folder != StateDefault {
+	if err != nil || !udevRuns || r.Folder != StateDefault { // the udev rule reads only the default state folder
 		return err
 	}
 	if err = os.WriteFile(attributeFile(path, "uevent"), []byte("change"), 0); errors.Is(err, fs.ErrNotExist) {

@@ -17,6 +17,7 @@ const placementTimeout = 10 * time.Second
 // masterCount counts the masters of a directory.
 type masterCount struct{ wanted, complete, filling, faulty int }
 
+// countMasters counts the master copies of a directory by their state. A master whose node is gone is not counted.
 func countMasters(c *api.Cluster) (n masterCount) {
 	if c == nil {
 		return n
@@ -36,7 +37,8 @@ func countMasters(c *api.Cluster) (n masterCount) {
 	return n
 }
 
-// mayGrow reports whether waiting can bring a master that is missing, if so many nodes can have a copy.
+// mayGrow reports whether the directory has too few complete master copies, and waiting can give it another. nodes is
+// the number of nodes that can hold a copy.
 func (n masterCount) mayGrow(nodes int) bool {
 	if n.complete >= n.wanted {
 		return false
@@ -45,19 +47,22 @@ func (n masterCount) mayGrow(nodes int) bool {
 	return n.filling > 0 || canPlaceAnother
 }
 
-// awaitCopies waits until the directory has its masters, so that the volume survives its node from the first write on.
-// It does not wait for a node that is down or a copy that has failed: those are conditions of the site.
+// awaitCopies waits until the directory of a new volume has the wanted number of complete master copies, so that the
+// volume survives the loss of a node from its first write on. It does not wait for a node that is down or for a copy
+// that has failed, because those are problems of the site and not of this volume.
 func (c creation) awaitCopies(ctx context.Context, d directory) error {
 	n, err := d.countMasters(ctx)
 	if err != nil || n.complete >= n.wanted {
 		return err
 	}
-	// A group that is in use and has most of its masters is not waited for, because the repair of one copy can take hours.
+	// The volumes of a group share a directory. If that directory has a finished volume and most of its masters, do not
+	// wait, because the repair of one copy can take hours.
 	if c.Group != "" && n.complete > n.wanted/2 {
 		if used, err := d.hasVolume(ctx, isDraftName); err != nil || used {
 			return err
 		}
 	}
+	// The time on the unfinished image tells a later call that this attempt is recent enough to be resumed.
 	if err := d.setMetadata(ctx, c.draft, keyAwaited, time.Now().UTC().Format(time.RFC3339)); err != nil {
 		return err
 	}
@@ -79,6 +84,7 @@ func (c creation) awaitCopies(ctx context.Context, d directory) error {
 	return err
 }
 
+// countMasters asks the policy service for the states of the directory's master copies, and counts them.
 func (d directory) countMasters(ctx context.Context) (masterCount, error) {
 	now, err := api.DirectoryResolve.Call(ctx, policy(d.nc), d.name)
 	nameHasPassed := err == nil && now.ID != d.id // to another directory

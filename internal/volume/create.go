@@ -20,10 +20,11 @@ import (
 // current content.
 const resumeTimeout = time.Hour
 
-// Create creates a volume. If there is one of that name, pool and group, it returns that one as it is.
+// Create creates a volume. If a volume with that name, pool and group exists, Create returns it unchanged.
 //
-// The volume appears when it has its masters. If ctx ends while the site fills those or copies a source, that goes on, and
-// the next call waits for it. [Site.Delete] removes what an unfinished call has left.
+// The image is prepared under a temporary name, as a draft, and becomes the volume once its directory has its master
+// copies. If ctx ends while the site is filling those copies or copying the source, the site continues, and the next
+// call waits for the result. [Site.Delete] removes what an unfinished call has left.
 func (s *Site) Create(ctx context.Context, name string, o Options) (Volume, error) {
 	c, err := newCreation(s, name, o)
 	if err != nil {
@@ -47,8 +48,8 @@ func (s *Site) Create(ctx context.Context, name string, o Options) (Volume, erro
 		case ctx.Err() != nil, mayPass(err):
 			return Volume{}, err
 		default:
-			// The caller will neither repeat the call nor delete a volume that it takes for missing, so the draft goes now.
-			// But another caller's attempt may have succeeded.
+			// After a permanent error, the caller assumes that no volume exists, and will neither repeat the call nor delete
+			// the volume. So the draft is removed now. A concurrent call may have created the volume, however.
 			_ = c.abandon(ctx) // the first error says more
 			if v, findErr := s.find(ctx, c.id); findErr == nil {
 				return v.Volume, nil
@@ -58,7 +59,7 @@ func (s *Site) Create(ctx context.Context, name string, o Options) (Volume, erro
 	}
 }
 
-// mayPass reports whether an error says that the site cannot be asked now.
+// mayPass reports whether an error is temporary: the site cannot answer now, but a later attempt may succeed.
 func mayPass(err error) bool {
 	return slices.Contains([]fault.Code{fault.Timeout, fault.NotReady, fault.NoQuorum, fault.Fenced}, fault.CodeOf(err))
 }
@@ -74,7 +75,8 @@ type creation struct {
 	draft string
 }
 
-// newCreation checks the options, fills in the size, and chooses the names of the volume's image and of its draft.
+// newCreation prepares the creation of a volume. It checks the options, fills in the size, and chooses the final name
+// of the volume's image and the temporary name (the draft) that the image has until it is complete.
 func newCreation(s *Site, name string, o Options) (c creation, err error) {
 	if err := o.check(); err != nil {
 		return c, err
@@ -101,7 +103,9 @@ func newCreation(s *Site, name string, o Options) (c creation, err error) {
 // isDraft reports whether an image is the draft, or the copy that becomes it.
 func (c creation) isDraft(image string) bool { return strings.HasPrefix(image, c.draft) }
 
-// run does the steps of a creation, each of which may have been done before.
+// run creates the volume. It makes an image under a temporary name (the draft), either empty or as a clone, applies the
+// settings, waits for the directory's copies, and finally renames the draft to the volume's name. Every step can be
+// repeated, so run also completes an interrupted attempt.
 func (c creation) run(ctx context.Context) error {
 	record := Record{
 		Name: c.name, From: c.From, FileSystem: c.FileSystem, MountOptions: c.MountOptions,
@@ -133,13 +137,15 @@ func (c creation) run(ctx context.Context) error {
 		return err
 	}
 
-	// The work snapshot goes only now: without it, the next attempt would begin again.
+	// If a volume was cloned, its temporary snapshot is removed only now, because an attempt that does not find that
+	// snapshot starts the cloning from the beginning.
 	if source.Name == c.workSnapshot() {
 		if err := source.of.dir.removeSnapshot(ctx, handle(source.of.image), source.Name); err != nil {
 			return err
 		}
 	}
-	// The new volume takes the directory from the deleted volumes of its name.
+	// Deleted volumes of the same name stop owning the directory, so that their final removal does not remove the history
+	// and the schedule that now protect the new volume.
 	if err := d.setOwnership(ctx, inState(c.target.Image, deleted), false); err != nil {
 		return err
 	}
@@ -154,7 +160,8 @@ func (c creation) run(ctx context.Context) error {
 	return d.rename(ctx, c.draft, c.target.Image) // this commits
 }
 
-// createEmpty creates the directory and an empty draft in it, unless they exist.
+// createEmpty creates the volume's directory, and in it an empty image under the volume's temporary name (the draft).
+// It is no error if either exists already.
 func (c creation) createEmpty(ctx context.Context) (directory, error) {
 	made, err := api.DirectoryCreate.Call(ctx, policy(c.site.nc), c.target.DirectoryName)
 	d := newDirectory(c.site.nc, made)
@@ -172,25 +179,28 @@ func (c creation) createEmpty(ctx context.Context) (directory, error) {
 
 func (c creation) workSnapshot() string { return workSnapshotFor(c.target.DirectoryName, c.draft) }
 
-// workSnapshotFor names the snapshot through which a volume is cloned into a draft.
+// workSnapshotFor returns the name of the work snapshot for a draft: the temporary snapshot of a source volume from
+// which the draft, a new volume's unfinished image, is cloned.
 func workSnapshotFor(d events.DirectoryName, draft string) string {
 	return workPrefix + "clone-" + digest(d.Join(draft))
 }
 
-// removeWorkSnapshot removes the work snapshot with a name from a draft's source, if source is the id of a volume.
+// removeWorkSnapshot removes the temporary snapshot called name, which was taken to clone the volume with the id
+// source. It does nothing if source is not the id of an existing volume.
 func (s *Site) removeWorkSnapshot(ctx context.Context, source, name string) error {
 	err := s.inDirectory(ctx, ID(source), func(d directory, image string) error { return d.removeSnapshot(ctx, image, name) })
 	return fault.Ignore(fault.NotFound, err)
 }
 
-// createClone makes the draft from a snapshot.
+// createClone clones a snapshot into the draft, the unfinished image of the new volume, and grows the draft to the
+// requested size. It returns the draft's directory.
 func (c creation) createClone(ctx context.Context, source foundSnapshot) (directory, error) {
 	d, image, err := c.clone(ctx, source)
 	if fault.CodeOf(err) == fault.Exists { // an earlier attempt has cloned another snapshot of that name
 		if err := fault.Ignore(fault.NotFound, c.abandon(ctx)); err != nil {
 			return d, err
 		}
-		if source, err = c.prepareSource(ctx); err == nil { // a work snapshot has gone with the draft
+		if source, err = c.prepareSource(ctx); err == nil { // abandon has also removed a source volume's temporary snapshot
 			d, image, err = c.clone(ctx, source)
 		}
 	}
@@ -200,8 +210,9 @@ func (c creation) createClone(ctx context.Context, source foundSnapshot) (direct
 	return d, err
 }
 
-// prepareSource returns the snapshot to clone, which it takes if the source is a volume. It refuses one that does not fit
-// the options.
+// prepareSource returns the snapshot from which the new volume is cloned. If the option From names a volume and not a
+// snapshot, prepareSource takes a temporary snapshot of that volume. It refuses a source that is larger than the
+// requested size, or that has a file system other than the requested one.
 func (c creation) prepareSource(ctx context.Context) (source foundSnapshot, err error) {
 	if strings.Contains(c.From, "@") {
 		source, err = c.site.findSnapshot(ctx, SnapshotID(c.From))
@@ -228,7 +239,8 @@ func (c creation) prepareSource(ctx context.Context) (source foundSnapshot, err 
 	return source, nil
 }
 
-// snapshotSource returns the work snapshot of the volume that is the source.
+// snapshotSource returns the temporary snapshot (the work snapshot) through which the source volume is cloned. It takes
+// that snapshot, unless an earlier attempt has left a usable one.
 func (c creation) snapshotSource(ctx context.Context) (foundSnapshot, error) {
 	v, err := c.site.find(ctx, ID(c.From))
 	if err != nil {
@@ -246,7 +258,9 @@ func (c creation) snapshotSource(ctx context.Context) (foundSnapshot, error) {
 	return foundSnapshot{}, cmp.Or(err, errNoSnapshot(SnapshotID(c.From+"@"+c.workSnapshot())))
 }
 
-// takeWorkSnapshot takes the snapshot to clone, unless an earlier attempt has, and is not outdated.
+// takeWorkSnapshot takes the temporary snapshot of the source volume from which the new volume is cloned. It keeps the
+// snapshot of an earlier attempt if that snapshot is younger than resumeTimeout, or if the cloning from it was active
+// within that time.
 func (c creation) takeWorkSnapshot(ctx context.Context, source found) error {
 	snapshots, err := source.dir.snapshots(ctx, handle(source.image))
 	if err != nil {
@@ -261,14 +275,16 @@ func (c creation) takeWorkSnapshot(ctx context.Context, source found) error {
 		}
 	}
 
-	// An earlier draft is outdated, so the creation begins again.
+	// Whatever an earlier attempt has cloned is outdated, so remove it and begin again.
 	if err := fault.Ignore(fault.NotFound, c.abandon(ctx)); err != nil {
 		return err
 	}
 	return source.takeSnapshot(ctx, c.workSnapshot())
 }
 
-// copyIsCurrent reports whether the draft is being copied, or was copied or waited for only a short while ago.
+// copyIsCurrent reports whether an earlier attempt to clone a volume is recent enough to be resumed. That is so if the
+// job that copies the source into the draft (the new volume's unfinished image) still runs or has ended within
+// resumeTimeout, or if a call has begun to wait for the directory's master copies within that time.
 func (c creation) copyIsCurrent(ctx context.Context) (current bool, _ error) {
 	err := c.site.inDirectory(ctx, c.id, func(d directory, _ string) error {
 		metadata, err := d.metadata(ctx, c.draft)
@@ -288,7 +304,8 @@ func (c creation) copyIsCurrent(ctx context.Context) (current bool, _ error) {
 	return current, fault.Ignore(fault.NotFound, err)
 }
 
-// clone clones a snapshot into the draft, and waits until that is complete.
+// clone has the site clone a snapshot into the draft, the unfinished image of the new volume. It repeats the request
+// until the clone is complete, and returns the draft and its directory.
 func (c creation) clone(ctx context.Context, source foundSnapshot) (directory, api.Image, error) {
 	request := api.CloneImageRequest{
 		From:     events.ImageName{DirectoryName: source.of.dir.name, Image: handle(source.of.image), Snapshot: source.uuid},
@@ -322,9 +339,11 @@ func (c creation) clone(ctx context.Context, source foundSnapshot) (directory, a
 	}
 }
 
-// awaitJob waits for a while, and returns the error of a job that has failed. A job does not outlast a take-over.
+// awaitJob waits for a limited time for the job that copies a clone's source. It returns an error only if the job has
+// failed or was cancelled, so nil does not mean that the copy is complete. A job does not survive a take-over of its
+// directory by another node.
 func (d directory) awaitJob(ctx context.Context, job api.Job) error {
-	// Without an answer, the next request for the clone finds out what has become of it.
+	// The call's error is ignored, because the caller repeats its request for the clone, and so learns the outcome.
 	job, _ = api.JobWait.Call(ctx, d, api.JobRequest{Image: job.Image, ID: job.ID})
 	if job.Error != "" || job.Ending == events.JobCancelled {
 		why := cmp.Or(job.Error, "it was cancelled")
@@ -333,7 +352,8 @@ func (d directory) awaitJob(ctx context.Context, job api.Job) error {
 	return nil
 }
 
-// abandon removes what the attempts of a creation have made.
+// abandon removes what the attempts to create this volume have left: the temporary snapshot of the source, the
+// unfinished image, and the directory if nothing else needs it.
 func (c creation) abandon(ctx context.Context) error {
 	if err := c.site.removeWorkSnapshot(ctx, c.From, c.workSnapshot()); err != nil {
 		return err

@@ -13,11 +13,14 @@ import (
 	"tidemark/internal/proto/volumeimage"
 )
 
-// Delete deletes a volume, unless it is in use. One that does not exist is no error.
+// Delete deletes a volume, unless it is in use. It is no error if the volume does not exist.
 //
-// The snapshots that schedules and backups have taken go with it. Its image stays under another name for as long as it
-// has other snapshots, and its directory for as long as that has anything else. While a backup reads it together with
-// images that stay, the volume is gone, but the error is busy: repeat the call to free its space.
+// The snapshots that schedules and backups have taken are deleted with the volume. If the volume has other snapshots,
+// its image stays under another name until they are deleted too. The directory stays as long as it contains anything
+// else.
+//
+// A running backup may be reading the volume together with images that stay. Delete then deletes the volume but keeps
+// its data, and fails with busy. Repeat the call later to free the space.
 func (s *Site) Delete(ctx context.Context, id ID) error {
 	err := s.inDirectory(ctx, id, func(d directory, image string) error {
 		if err := d.requirePrimary(); err != nil {
@@ -39,7 +42,9 @@ func (s *Site) Delete(ctx context.Context, id ID) error {
 		if err := v.markDeleted(ctx); err != nil {
 			return err
 		}
-		if owns { // the directory goes back to the deleted volumes of this name
+		// The deletion of an image that owns its directory may also remove the directory's history and schedule. Deleted
+		// volumes of this name that stay for their snapshots inherit that ownership.
+		if owns {
 			if err := d.setOwnership(ctx, inState(image, deleted), true); err != nil {
 				return err
 			}
@@ -49,14 +54,15 @@ func (s *Site) Delete(ctx context.Context, id ID) error {
 	return fault.Ignore(fault.NotFound, err)
 }
 
-// markDeleted renames the volume's image, which commits its deletion.
+// markDeleted commits the deletion of a volume, by renaming its image to a name that marks it as deleted. It fails with
+// busy if a client has the volume open.
 func (v found) markDeleted(ctx context.Context) error {
 	if err := v.requireUnused(ctx, v.image.Image); err != nil {
 		return err
 	}
 	name := v.image.Image + deletedInfix + strconv.Itoa(int(v.image.ID))
 	from := handle(v.image)
-	if len(v.image.Names) > 1 { // a UUID stands for the oldest name
+	if len(v.image.Names) > 1 { // a rename by UUID would change the image's oldest name, which may not be the volume's
 		from = v.image.Image
 	}
 	if err := v.dir.rename(ctx, from, name); err != nil {
@@ -66,7 +72,8 @@ func (v found) markDeleted(ctx context.Context) error {
 		}
 	}
 
-	// A client may have opened the image before the rename, which is then undone. From now on none finds it.
+	// No client can find the image any more, but one may have opened it just before the rename. In that case, the rename
+	// is undone.
 	err := v.requireUnused(ctx, name)
 	if fault.CodeOf(err) == fault.Busy {
 		err = errors.Join(err, v.dir.rename(ctx, name, v.image.Image))
@@ -74,7 +81,8 @@ func (v found) markDeleted(ctx context.Context) error {
 	return err
 }
 
-// requireUnused refuses a volume that a client has open, even one that is away. name is its image's current name.
+// requireUnused fails with busy if a client has the volume open, even a client that is disconnected at the moment. name
+// is the current name of the volume's image, which may have been renamed since v was looked up.
 func (v found) requireUnused(ctx context.Context, name string) error {
 	sessions, err := api.SessionList.Call(ctx, v.dir, api.Nothing{})
 	for _, s := range sessions {
@@ -85,9 +93,12 @@ func (v found) requireUnused(ctx context.Context, name string) error {
 	return err
 }
 
-// DeleteSnapshot deletes a snapshot. One that does not exist is no error. A deleted volume's last snapshot takes the rest
-// of the volume with it. An id that fits snapshots of two times is refused: the caller may hold it for either, and a
-// repeated call would delete both.
+// DeleteSnapshot deletes a snapshot. It is no error if the snapshot does not exist. With the last snapshot of a deleted
+// volume, the rest of that volume is removed too.
+//
+// A volume and deleted volumes of the same name can have snapshots with the same id. If those snapshots were taken at
+// different times, DeleteSnapshot refuses: it cannot tell which one the caller means, and a repeated call would delete
+// both.
 func (s *Site) DeleteSnapshot(ctx context.Context, id SnapshotID) error {
 	volume, name := id.split()
 	err := s.inDirectory(ctx, volume, func(d directory, image string) error {
@@ -104,12 +115,14 @@ func (s *Site) DeleteSnapshot(ctx context.Context, id SnapshotID) error {
 				all[0].fullName(), all[i].fullName())
 		}
 
-		// The ownership is read first, because the site removes a deleted volume's image with its last snapshot.
+		// The directory's history may be removed only if a deleted volume of this name owns it. That is read first, because
+		// the site removes a deleted volume's image, and so its metadata, with its last snapshot.
 		c := cleanup{selects: inState(image, deleted)}
 		if c.history, err = d.ownedBy(ctx, c.selects); err != nil {
 			return err
 		}
-		for _, snapshot := range slices.Backward(all) { // so that the id never passes to a deleted volume
+		// The id refers to all[0]. That snapshot is removed last, so that the id never comes to refer to another one.
+		for _, snapshot := range slices.Backward(all) {
 			if err := d.removeSnapshot(ctx, handle(snapshot.of.image), snapshot.uuid); err != nil {
 				return err
 			}
@@ -119,8 +132,8 @@ func (s *Site) DeleteSnapshot(ctx context.Context, id SnapshotID) error {
 	return fault.Ignore(fault.NotFound, err)
 }
 
-// FinishDeletions frees the images that interrupted deletions have left in a pool, for a driver whose caller does not
-// repeat them. It removes no history and no schedule.
+// FinishDeletions frees the images that interrupted deletions of volumes have left in a pool. It is for a driver whose
+// caller does not repeat a failed deletion. It never removes a directory's history or its snapshot schedule.
 func (s *Site) FinishDeletions(ctx context.Context, pool string) error {
 	_, err := gather(ctx, s.nc, pool, func(d directory) (none []api.Nothing, _ error) {
 		if !d.primary {
@@ -143,7 +156,8 @@ type cleanup struct {
 	history  bool                    // an empty directory even if it has a history, or a replica with its trash
 }
 
-// removeLeftovers removes drafts or deleted volumes, and the schedule and the history only if one of them owns those.
+// removeLeftovers removes the images that selects accepts, which must be unfinished or deleted volumes. The directory's
+// snapshot schedule and history may be removed too, but only if one of those images owns them (see [ownsDirectory]).
 func (d directory) removeLeftovers(ctx context.Context, selects func(image string) bool) error {
 	owned, err := d.ownedBy(ctx, selects)
 	if err != nil {
@@ -158,7 +172,9 @@ func (d directory) tidy(ctx context.Context, c cleanup) error {
 	return err
 }
 
-// tryTidy is one attempt of [directory.tidy].
+// tryTidy makes one attempt to clean up a directory of volumes. It removes the images that c selects, which are
+// unfinished or deleted volumes, unless they have snapshots that must be kept. It also removes the volumes' snapshot
+// schedule if c permits that and no volume stays, and finally the directory itself if nothing needs it.
 func (d directory) tryTidy(ctx context.Context, c cleanup) error {
 	images, err := d.images(ctx)
 	if err != nil {
@@ -170,7 +186,8 @@ func (d directory) tryTidy(ctx context.Context, c cleanup) error {
 	}
 	schedules := status.Schedules
 
-	// A backup must not fail if it also reads images that stay. A backup of nothing but what goes may fail.
+	// If some images stay, a running backup may be reading them too, so its snapshots must not be removed. If all images
+	// are removed, the backup may fail.
 	var spared []api.Job
 	if slices.ContainsFunc(images, func(image api.Image) bool { return !c.selects(image.Image) }) {
 		spared = status.Jobs
@@ -196,7 +213,8 @@ func (d directory) tryTidy(ctx context.Context, c cleanup) error {
 		}
 	}
 
-	// The directory stays for an image, for a schedule of its own that was not removed, or for a replica.
+	// The directory stays if it still has an image, or a schedule that is not inherited from a tree of directories. If it
+	// has a replica, it stays unless its history may be removed.
 	keepsDirectory := func(s api.Schedule) bool {
 		removed := isOwnSchedule(s) && c.schedule
 		return s.Tree == "" && !removed
@@ -210,8 +228,8 @@ func (d directory) tryTidy(ctx context.Context, c cleanup) error {
 	return d.removeIfEmpty(ctx, c.history)
 }
 
-// hasVolume reports whether the directory has a volume or the draft of one, besides the images that are going. A
-// volume whose image was renamed counts.
+// hasVolume reports whether the directory has a volume, either complete or still being created. It ignores deleted
+// volumes, and the images for which going returns true. A volume counts even if its image was renamed.
 func (d directory) hasVolume(ctx context.Context, going func(image string) bool) (bool, error) {
 	images, err := d.images(ctx)
 	for _, image := range images {
@@ -229,9 +247,12 @@ func (d directory) hasVolume(ctx context.Context, going func(image string) bool)
 	return false, err
 }
 
-// removeUnusedSchedule removes the volumes' schedule if no volume stays. It then looks again, and restores the schedule
-// for a volume that was being created meanwhile. A creation makes its draft before it looks at the schedule, so either
-// this call or the creation sets the schedule.
+// removeUnusedSchedule removes the snapshot schedule s if the directory has no volume besides the images for which
+// going returns true.
+//
+// A volume may be created concurrently, so removeUnusedSchedule checks again afterwards, and restores the schedule if
+// it finds a volume. A creation makes its image before it reads the schedule. So either the second check sees the new
+// image, or the creation sees that the schedule is missing and sets it.
 func (d directory) removeUnusedSchedule(ctx context.Context, s api.Schedule, going func(image string) bool) error {
 	if used, err := d.hasVolume(ctx, going); err != nil || used {
 		return err
@@ -245,10 +266,11 @@ func (d directory) removeUnusedSchedule(ctx context.Context, s api.Schedule, goi
 	return d.setSchedule(ctx, s.ScheduleSettings)
 }
 
-// discard removes the automatic snapshots of an image, and the image if it has no others. gone reports whether it has
-// removed the image. It refuses if that would make a backup among the spared jobs fail.
+// discard removes the automatic snapshots of an unfinished or deleted volume, such as those of schedules and backups.
+// If no other snapshot remains, it removes the image too, and reports that in gone. spared lists the jobs that must not
+// fail: discard fails with busy rather than remove a snapshot that a backup among them is reading.
 func (d directory) discard(ctx context.Context, listed api.Image, schedules []api.Schedule, spared []api.Job) (gone bool, _ error) {
-	image := listed.Image // not its UUID: an image that has been renamed since is wanted
+	image := listed.Image // by name and not by UUID, because an image that was renamed since the listing must be kept
 	if isDraftName(image) {
 		if err := d.endCloning(ctx, image); err != nil {
 			return false, err
@@ -290,8 +312,10 @@ func (d directory) discard(ctx context.Context, listed api.Image, schedules []ap
 	return err == nil, err
 }
 
-// endCloning removes the snapshot that was taken for a draft. If the image is still a copy on its way, it cancels the job,
-// which then removes the image, and returns not_ready to wait for that.
+// endCloning stops the cloning into the image of an unfinished volume (a draft), so that the image can be removed. It
+// removes the temporary snapshot that was taken of the source volume. If the site is still copying the source into the
+// image, endCloning cancels that job and returns not_ready. The cancelled job removes the image, and the error makes
+// the caller wait for that.
 func (d directory) endCloning(ctx context.Context, image string) error {
 	draft := image
 	if i := strings.LastIndex(image, copyInfix); i > strings.LastIndex(image, newInfix) { // a copy is named after its draft
@@ -316,7 +340,8 @@ func (d directory) endCloning(ctx context.Context, image string) error {
 	return fault.New(fault.NotReady, "the copy into %s has not ended yet", d.name.Join(draft))
 }
 
-// isAutomatic reports whether a snapshot goes with its volume.
+// isAutomatic reports whether a snapshot was taken automatically, such as by a schedule or a backup, and is therefore
+// deleted with its volume. A protected snapshot never counts as automatic.
 func isAutomatic(s api.Snapshot, schedules []api.Schedule) bool {
 	if s.Protected {
 		return false
@@ -327,8 +352,9 @@ func isAutomatic(s api.Snapshot, schedules []api.Schedule) bool {
 	return volumeimage.IsAutomatic(s.Snapshot, s.Group, isTreeSchedule)
 }
 
-// removeIfEmpty removes the directory, unless it has a mark, a retention, or a history that is to stay. The site itself
-// refuses if it has an image.
+// removeIfEmpty removes the directory unless its past is still wanted. The directory stays if it is set to retain its
+// past, if a moment of its history is marked, or if it keeps a history and withHistory is false. removeIfEmpty does not
+// check for images first, because the site refuses to remove a directory that has any.
 func (d directory) removeIfEmpty(ctx context.Context, withHistory bool) error {
 	if d.retains {
 		return nil

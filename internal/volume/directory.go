@@ -28,7 +28,8 @@ var errRemoved = errors.New("was removed")
 
 var errUnreachable = rpc.NoResponder(fault.New(fault.Timeout, "the site cannot be reached: the connection to its NATS servers is down"))
 
-// repeat repeats a step while the connection is down, no service takes its request, or that is not ready.
+// repeat calls step again, for up to settleTimeout, as long as step fails because the connection to NATS is down, no
+// service takes its request, or the service is not ready.
 func repeat[T any](ctx context.Context, step func() (T, error)) (result T, err error) {
 	retry := api.Retry{For: settleTimeout, Pause: wait.Backoff{First: pollInterval, Max: pollInterval}}
 	err = retry.Do(ctx, func(context.Context) (err error) {
@@ -41,15 +42,16 @@ func repeat[T any](ctx context.Context, step func() (T, error)) (result T, err e
 	return result, err
 }
 
-// policy returns the target for the policy service. Each operation begins with a request to it, so this is where the
-// connection leaves a node that has no quorum.
+// policy returns a target that sends requests to the site's policy service, and repeats them while that service is
+// unavailable. Before each request, it lets the connection move away from a NATS server that has no quorum. This is the
+// place for that move, because every operation on a volume begins with a request to the policy service.
 func policy(nc *nats.Conn) api.Target {
 	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
 		detour.Settle(ctx, nc)
 		_, err := repeat(ctx, func() (none api.Nothing, _ error) {
 			return none, api.ToSite(nc).Taking().Send(ctx, call)
 		})
-		if api.IsStale(err) { // what this node does not know may exist
+		if api.IsStale(err) { // a node without a quorum has answered, so something that it does not know may still exist
 			return fault.New(fault.NoQuorum, "%w", err)
 		}
 		return err
@@ -76,7 +78,7 @@ func resolve(ctx context.Context, nc *nats.Conn, name events.DirectoryName) (dir
 	return newDirectory(nc, d), err
 }
 
-// Send sends a request to the directory's host.
+// Send sends a request to the directory's host, and repeats it for up to settleTimeout while no host takes it.
 func (d directory) Send(ctx context.Context, call api.Call) error {
 	call.Silence = settleTimeout
 	_, err := repeat(ctx, func() (none api.Nothing, _ error) {
@@ -88,7 +90,8 @@ func (d directory) Send(ctx context.Context, call api.Call) error {
 	return err
 }
 
-// whyUnserved returns the error for a request that no host has taken.
+// whyUnserved returns the error for a request that no host of the directory has taken. It asks the policy service, and
+// returns not_found if the directory was removed, and otherwise not_ready.
 func (d directory) whyUnserved(ctx context.Context) error {
 	now, err := api.DirectoryResolve.Call(ctx, api.ToSite(d.nc).Taking(), d.name)
 	switch {
@@ -101,7 +104,9 @@ func (d directory) whyUnserved(ctx context.Context) error {
 	return fault.New(fault.NotReady, "no node serves directory %s now: see `tidemark status`", d.name)
 }
 
-// handle returns what names an image in requests, so that they meet no namesake: its UUID, if the site accepts that.
+// handle returns the string by which requests should name an image. That is the image's UUID, so that a request cannot
+// reach another image that has taken the name meanwhile. It is the image's name if there is no UUID that the site
+// accepts.
 func handle(image api.Image) string {
 	if image.UUID == "" || image.ConflictOf != "" {
 		return image.Image
@@ -160,7 +165,8 @@ func (d directory) read(ctx context.Context, name api.ContentName, bytes uint64)
 	})
 }
 
-// requirePrimary refuses a replica, which may lack a volume that its primary has.
+// requirePrimary fails with not_primary if the directory is a replica. A replica may lack a volume that its primary
+// has.
 func (d directory) requirePrimary() error {
 	if !d.primary {
 		return fault.New(fault.NotPrimary, "directory %s is not primary at this site: change it at its primary, or promote it first", d.name)
@@ -168,11 +174,12 @@ func (d directory) requirePrimary() error {
 	return nil
 }
 
-// status returns the status of the directory, once that is open.
+// status returns the status of the directory. It waits up to settleTimeout until the host has opened the directory,
+// because only then does the status list the schedules.
 func (d directory) status(ctx context.Context) (api.Status, error) {
 	return repeat(ctx, func() (api.Status, error) {
 		status, err := api.DirectoryStatus.Call(ctx, d, api.Nothing{})
-		if err == nil && status.Contents == nil { // its silence about schedules proves nothing
+		if err == nil && status.Contents == nil { // such a status lists no schedules, even if the directory has some
 			err = fault.New(fault.NotReady, "directory %s is not open, or its node runs a release without volumes; its state is %s",
 				d.name, status.State)
 		}

@@ -39,7 +39,7 @@ type content struct {
 	needsJournal bool
 }
 
-// inspect flushes a device, and reads its beginning.
+// inspect flushes a block device, and reports which file system its first bytes show.
 func inspect(device string) (content, error) {
 	f, err := os.Open(device)
 	if err != nil {
@@ -57,8 +57,11 @@ func inspect(device string) (content, error) {
 	return recognise(head, uint64(size)), err
 }
 
-// recognise tells what a device of a size contains from its first [headBytes]. It does not count a file system whose
-// making was interrupted: mkfs.ext4 writes its superblock last, and mkfs.xfs ends by clearing sb_inprogress.
+// recognise determines a device's file system from head, the device's first [headBytes]. For ext4, it also compares the
+// file system with size, the device's size, to find whether it should be grown or given a journal.
+//
+// A file system whose mkfs was interrupted counts as no file system. That case can be detected, because mkfs.ext4
+// writes the superblock last, and mkfs.xfs ends by clearing the flag sb_inprogress.
 func recognise(head []byte, size uint64) content {
 	// The offsets are those of struct ext4_super_block, in Documentation/filesystems/ext4/super.rst of Linux.
 	const magic, compatJournal, incompatExtents, incompat64Bit = 0xEF53, 0x4, 0x40, 0x80
@@ -99,7 +102,8 @@ func recognise(head []byte, size uint64) content {
 	}
 }
 
-// journalFits reports whether an ext4 has space for the journal that tune2fs chooses: 4 MiB, or at most an eighth of it.
+// journalFits reports whether an ext4 of size bytes, with used bytes in use, has space for the journal that tune2fs
+// would add. That journal takes 4 MiB, or at most an eighth of the file system.
 func journalFits(size, used uint64) bool {
 	return size >= journaledBytesMin && used+journaledBytesMin/2+size/8 <= size
 }
@@ -157,8 +161,8 @@ func growMounted(m Mount, device string) error {
 	return runTool("resize2fs", device)
 }
 
-// growUnmountedExt4 makes an ext4 fill its device, and adds the journal that it was too small for. An interruption can
-// damage it.
+// growUnmountedExt4 grows an unmounted ext4 to the size of its device. If the file system has no journal because it
+// used to be too small, a journal is added. An interruption can damage the file system.
 func growUnmountedExt4(device string) error {
 	const corrected = 1 // the exit code of an e2fsck that has repaired all errors
 	if err := runTool("e2fsck", "-f", "-p", device); err != nil {
@@ -190,8 +194,8 @@ func canGrowMountedExt4() bool {
 	return err == nil && set&(1<<capSysResource) != 0
 }
 
-// runTool runs a program to its end. It takes no context: a caller that gives up comes again, and should then find the
-// step done.
+// runTool runs a program until it exits, and includes the program's output in its error. It deliberately cannot be
+// canceled: a client that gives up repeats its request later, and should then find this step completed.
 func runTool(tool string, args ...string) error {
 	path, err := findTool(tool)
 	if err != nil {

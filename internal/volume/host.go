@@ -41,9 +41,10 @@ func (h Host) Device(ctx context.Context, id ID) (device.Device, error) {
 	return all[i], nil
 }
 
-// Attach maps a volume, and returns the path of its device. It fails with a [*device.HeldError] while another host writes
-// to the volume. It replaces a stale device, unless that is in use. After a loss of writes it fails, until an operator
-// has run `client clear`.
+// Attach maps a volume to a block device of this host, and returns the device's path. It fails with a
+// [*device.HeldError] while another host writes to the volume. It replaces an existing device that has failed or
+// belongs to another image, unless that device is in use. If the volume may have lost writes, Attach fails until an
+// operator has run `client clear`.
 func (h Host) Attach(ctx context.Context, id ID, readOnly bool) (path string, _ error) {
 	v, err := h.Site.find(ctx, id)
 	if err != nil {
@@ -52,11 +53,13 @@ func (h Host) Attach(ctx context.Context, id ID, readOnly bool) (path string, _ 
 	if path, err = h.attach(ctx, v, readOnly); err != nil || readOnly {
 		return path, err
 	}
-	// What is written from now on is the user's data, so no later mount may take it for an interrupted format.
+	// From now on, the device holds the user's data. Mark any interrupted format as ended, or a later mount could format
+	// the volume again.
 	return path, v.endFormat(ctx)
 }
 
-// attach returns a working device of the very image that the site has shown.
+// attach maps the volume, and returns the path of a working block device. It checks that the device belongs to the
+// image that v describes, and not to another image that has or had the same name.
 func (h Host) attach(ctx context.Context, v found, readOnly bool) (path string, _ error) {
 	if err := h.detachIfStale(ctx, v); err != nil {
 		return "", err
@@ -95,8 +98,8 @@ func (h Host) undoAttach(ctx context.Context, id ID) {
 	_ = h.Detach(ctx, id) // it is refused if the volume is mounted, here or at another path
 }
 
-// Check returns an error unless an attached volume can be given to one more user. That is [ErrStale] if it must first be
-// unmounted and detached.
+// Check returns nil if a volume that is attached to this host works, so that one more container can use it. The error
+// is [ErrStale] if the volume must first be unmounted and detached.
 func (h Host) Check(ctx context.Context, id ID) error {
 	if _, err := h.Device(ctx, id); err != nil {
 		return err
@@ -112,8 +115,9 @@ func (h Host) Check(ctx context.Context, id ID) error {
 	return checkFileSystem(id, d.Path)
 }
 
-// awaitDevice returns the device of a volume once it has its gateway, and at least a size. A request to a device without a
-// gateway cannot be canceled, and would keep all other calls for the volume waiting.
+// awaitDevice waits until the volume's block device is connected to its gateway and has at least size bytes, and
+// returns the device. Callers wait here before they touch the device, because I/O to a device without a gateway blocks
+// and cannot be canceled. That would keep all other calls for the volume waiting.
 func (h Host) awaitDevice(ctx context.Context, v found, size uint64) (device.Device, error) {
 	return repeat(ctx, func() (device.Device, error) {
 		d, err := h.Device(ctx, v.ID)
@@ -135,7 +139,7 @@ func (h Host) awaitDevice(ctx context.Context, v found, size uint64) (device.Dev
 // Detach removes a volume's device, so that another host can attach it. It fails with busy while the device is in use. A
 // volume that is not attached is no error. It thaws a file system that was unmounted while it was frozen.
 func (h Host) Detach(ctx context.Context, id ID) error {
-	if id.Name() == "" { // Unmap would also take the path of a device
+	if id.Name() == "" { // a malformed id must not reach Unmap, which would also accept the path of any device
 		return nil
 	}
 	refusal := fault.Ignore(fault.NotFound, h.Devices.Unmap(ctx, string(id)))
@@ -152,8 +156,9 @@ func (h Host) Detach(ctx context.Context, id ID) error {
 	return fault.Ignore(fault.NotFound, h.Devices.Unmap(ctx, string(id)))
 }
 
-// EndRequests makes a dead device fail the requests that its helper had taken. On the kernel's NBD client they would
-// otherwise wait for ever, and so would an unmount. It leaves any other device alone.
+// EndRequests makes the pending I/O of a dead device fail. A device is dead if the helper process that served it has
+// ended. With the kernel's NBD client, the requests that the helper had received would otherwise wait forever, and so
+// would an unmount. EndRequests does nothing to a device that is not dead.
 func (h Host) EndRequests(ctx context.Context, d device.Device) error {
 	if d.State != device.Dead {
 		return nil
@@ -169,8 +174,8 @@ type MountOptions struct {
 	ReadOnly bool
 }
 
-// Mount attaches a volume, formats it if it is proven empty, mounts it at target, and tries to make its file system fill it.
-// It creates target. If the volume is not mounted in the end, it is not attached either.
+// Mount attaches a volume, formats it if it is proven to be empty, and mounts it at target, which it creates. It also
+// tries to grow the file system to the size of the volume. If the volume cannot be mounted, Mount detaches it again.
 func (h Host) Mount(ctx context.Context, id ID, target string, o MountOptions) error {
 	if err := checkMount(o.FileSystem, o.Options); err != nil {
 		return err
@@ -205,7 +210,9 @@ func (h Host) Mount(ctx context.Context, id ID, target string, o MountOptions) e
 	return nil
 }
 
-// confirm checks that an existing mount is what [Host.Mount] would make, and does its last step.
+// confirm handles a call of [Host.Mount] for a target that has the mount m already. It checks that m is a working mount
+// of the volume and agrees with the options. It then tries to grow the file system, in case an earlier call was
+// interrupted before that last step.
 func (h Host) confirm(ctx context.Context, id ID, m Mount, o MountOptions) error {
 	d, err := h.Device(ctx, id)
 	if fault.Ignore(fault.NotFound, err) != nil {
@@ -226,7 +233,8 @@ func (h Host) confirm(ctx context.Context, id ID, m Mount, o MountOptions) error
 	return nil
 }
 
-// tryGrowing is [growMounted] for a mount that is of use even if it does not grow.
+// tryGrowing grows a mounted file system to the size of its device, if the mount and this process permit that. It only
+// logs a failure, because the mount is usable at its old size too.
 func (h Host) tryGrowing(id ID, m Mount, device string) {
 	if m.ReadOnly || (m.FileSystem == Ext4 && !canGrowMountedExt4()) {
 		return
@@ -242,7 +250,9 @@ func (h Host) warnNotGrown(id ID, err error) {
 	}
 }
 
-// mount does the steps of [Host.Mount] that need the right to write.
+// mount formats the volume's block device at path if it is empty, mounts it at target, and grows the file system if
+// possible. The volume must already be attached for writing. attached describes the volume as it was looked up before
+// it was attached.
 func (h Host) mount(ctx context.Context, attached found, path, target string, o MountOptions) error {
 	v, err := h.Site.find(ctx, attached.ID) // again: until now another host could change it
 	if err != nil {
@@ -285,15 +295,16 @@ func (h Host) mount(ctx context.Context, attached found, path, target string, o 
 	if !mounted {
 		return cmp.Or(err, fmt.Errorf("mount has not mounted it with the options %q", options))
 	}
-	if err := checkFileSystem(v.ID, path); err != nil { // another mount namespace may have kept an aborted one
+	// If another mount namespace has kept an aborted file system of this device mounted, the new mount shares it.
+	if err := checkFileSystem(v.ID, path); err != nil {
 		return errors.Join(err, Unmount(target))
 	}
 	h.tryGrowing(v.ID, m, path)
 	return nil
 }
 
-// explainIfFull adds to a tool's error that the site has no space, if that is so. Tools report a refused write as damage,
-// such as a superblock that cannot be read.
+// explainIfFull returns err, the error of a tool such as mount or mkfs, with an explanation if the site has run out of
+// disk space. The tools themselves report a refused write as damage, such as a superblock that cannot be read.
 func (v found) explainIfFull(ctx context.Context, err error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), readTimeout) // the tool may have used up the time
 	defer cancel()
@@ -304,14 +315,17 @@ func (v found) explainIfFull(ctx context.Context, err error) error {
 	return fault.New(fault.NoSpace, "the site has no space for writes (%s), so free some and try again: %w", status.FullDisk, err)
 }
 
-// formatIfEmpty formats the volume's device if that can lose nothing, and returns what it contains then.
+// formatIfEmpty creates a file system on the volume's block device at path, unless the device has one, and returns what
+// the device contains afterwards. It fails rather than overwrite any data other than the remains of an interrupted
+// format.
 func (v found) formatIfEmpty(ctx context.Context, path, fileSystem string) (content, error) {
 	c, err := inspect(path)
 	if err != nil {
 		return c, err
 	}
 	if c.fileSystem != "" {
-		// A forced promotion may have lost the record of the format's end, while the gateway has replayed the writes.
+		// The metadata may still say that the format is unfinished: a forced promotion may have lost the record of its end,
+		// while the gateway has sent the format's writes again.
 		return c, v.endFormat(ctx)
 	}
 
@@ -338,7 +352,8 @@ func (v found) formatIfEmpty(ctx context.Context, path, fileSystem string) (cont
 	return content{fileSystem: fileSystem}, v.recordTime(ctx, keyFormatEnded)
 }
 
-// endFormat makes sure that a format which has begun is not repeated.
+// endFormat records that the volume's format has ended, if the metadata say that a format has begun but not ended.
+// Without that record, a later mount could take the volume's data for an interrupted format, and overwrite it.
 func (v found) endFormat(ctx context.Context) error {
 	if !v.halfFormatted() {
 		return nil
@@ -368,12 +383,16 @@ func (v found) hasNoData(ctx context.Context) (bool, error) {
 	return true, nil
 }
 
-// growUnmounted grows an ext4 before it is mounted for writing, if it cannot grow afterwards. That growth is not journaled,
-// so a snapshot guards it. The snapshot of an interrupted attempt serves the next, and goes before the volume is written
+// growUnmounted grows an ext4 before it is mounted for writing, if that cannot be done after the mount: either this
+// process lacks the capability, or the file system also needs a journal. c describes the file system on the device at
+// path.
+//
+// An interruption of such growth can damage the file system, so growUnmounted takes a snapshot first. If an interrupted
+// attempt has left its snapshot, that snapshot is used instead. The snapshot is removed before the volume is written
 // again.
 func (h Host) growUnmounted(ctx context.Context, v found, c content, path string) error {
 	needed := c.needsJournal || (c.undersized && !canGrowMountedExt4())
-	if !needed && v.image.Snapshots == 0 { // nor can an earlier attempt have left its snapshot
+	if !needed && v.image.Snapshots == 0 { // nothing to grow, and no snapshot of an earlier attempt to remove
 		return nil
 	}
 	if elsewhere, err := mountsOf(path); err != nil || len(elsewhere) > 0 {

@@ -6,8 +6,9 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// GetOrProveMissing is [Site.Get] for a caller that forgets a missing volume. A replica may not have received the volume
-// yet, so there the error is not_primary instead of not_found.
+// GetOrProveMissing describes a volume, like [Site.Get], for a caller that drops its own record of a volume when it
+// gets not_found. If the directory is a replica, the volume may exist at the primary and not have arrived yet. So in
+// that case, the error is not_primary instead of not_found.
 func (s *Site) GetOrProveMissing(ctx context.Context, id ID) (Volume, error) {
 	v, err := s.Get(ctx, id)
 	if fault.CodeOf(err) != fault.NotFound {

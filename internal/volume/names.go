@@ -48,7 +48,7 @@ var (
 	plainRun  = regexp.MustCompile(plainPattern)
 )
 
-// NewID returns the id of the volume of a name. group is empty for a volume with a directory of its own.
+// NewID returns the id for a volume with the given name. group is empty for a volume with a directory of its own.
 func NewID(pool, group, name string) (ID, error) {
 	if err := events.CheckName(pool); err != nil {
 		return "", fault.New(fault.Usage, "pool: %w", err)
@@ -86,7 +86,9 @@ func checkName(of, name string) error {
 	return nil
 }
 
-// shorten returns a name itself if it is plain and fits, and otherwise a readable part of it with a digest of the whole.
+// shorten turns any name into one that the site accepts, of at most the given number of bytes. A name that fits and has
+// only plain characters stays as it is. Any other name becomes a readable part of the name, "~", and a digest of the
+// whole name.
 func shorten(name string, bytes int) string {
 	if len(name) <= bytes && plainName.MatchString(name) {
 		return name
@@ -101,7 +103,8 @@ func digest(text string) string {
 	return hex.EncodeToString(sum[:])[:digestDigits]
 }
 
-// parse returns the name of the volume's image. What is no id names no volume, so the error is not_found.
+// parse returns the name of the volume's image. A malformed id cannot name any volume, so the error for it is
+// not_found.
 func (id ID) parse() (events.ImageName, error) {
 	name, err := events.ParseImage(string(id))
 	if err != nil {
@@ -114,7 +117,8 @@ func (id ID) parse() (events.ImageName, error) {
 	return name, nil
 }
 
-// Name returns the part of an id that names the volume, or "" if it is no id. A long or unusual name is shortened there.
+// Name returns the volume's name as it appears in the id, or "" if the id is malformed. If the volume was created with
+// a long or unusual name, the result is the shortened form of that name.
 func (id ID) Name() string {
 	name, err := id.parse()
 	if err != nil {
@@ -129,7 +133,8 @@ func OwnID(pool, name string) (ID, bool) {
 	return id, id.Name() != ""
 }
 
-// splitPath returns the folder and the name of a directory for volumes, and empty strings for any other directory.
+// splitPath splits the path of a directory for volumes, volumes/NAME or groups/NAME, into its two parts. It returns
+// empty strings for any other path.
 func splitPath(path string) (folder, name string) {
 	folder, name, _ = strings.Cut(strings.TrimPrefix(path, "/"), "/")
 	if (folder != ownFolder && folder != groupFolder) || !shortName.MatchString(name) {
@@ -138,7 +143,8 @@ func splitPath(path string) (folder, name string) {
 	return folder, name
 }
 
-// nameIn returns the name of the volume that an image would be, or "" if no volume has such an image.
+// nameIn returns the name of the volume whose image would be called image in the directory d. It returns "" if no
+// volume can have an image of that name there.
 func nameIn(d events.DirectoryName, image string) string {
 	switch folder, name := splitPath(d.Path); {
 	case folder == ownFolder && image == ownImage:
@@ -165,7 +171,8 @@ const (
 
 var stateSuffix = regexp.MustCompile(`(` + newInfix + `[0-9a-f]+(` + regexp.QuoteMeta(copyInfix) + `\w+)?|` + deletedInfix + `[0-9]+)$`)
 
-// stateOf returns the name that an image has while its volume is present, and the state that its current name stands for.
+// stateOf parses the name of an image, whose suffix shows whether its volume is being created or was deleted. It
+// returns the name without that suffix, and the volume's state. A name without such a suffix has the state present.
 func stateOf(image string) (string, state) {
 	suffix := stateSuffix.FindString(image)
 	switch base := strings.TrimSuffix(image, suffix); {

@@ -159,7 +159,7 @@ func (o *Options) setTimes(text string) error {
 	return nil
 }
 
-// check refuses what is wrong whatever the site has.
+// check refuses options that are invalid in themselves, without asking the site.
 func (o *Options) check() error {
 	switch {
 	case o.History < 0:
@@ -192,7 +192,8 @@ func checkMount(fileSystem string, options []string) error {
 	return nil
 }
 
-// CheckMountable refuses options with which a new volume could be used only as a raw block device.
+// CheckMountable returns an error if a volume that is created with these options could not be formatted and mounted,
+// because it would be too small for its file system or has invalid mount options.
 func (o *Options) CheckMountable() error {
 	size, err := roundSize(cmp.Or(o.Size, SizeDefault))
 	if err != nil {
@@ -204,7 +205,8 @@ func (o *Options) CheckMountable() error {
 	return checkMount(o.FileSystem, o.MountOptions)
 }
 
-// SizeMin returns the least size at which a file system has a journal, and so survives the death of its host.
+// SizeMin returns the smallest size at which a file system gets a journal of its own, which it needs to survive a crash
+// of the machine that has mounted it.
 func SizeMin(fileSystem string) uint64 {
 	if fileSystem == XFS {
 		return xfsBytesMin

@@ -9,8 +9,9 @@ import (
 	"tidemark/internal/proto/volumeimage"
 )
 
-// ownsDirectory reports whether the directory's history and schedule may go with an image; see the package comment. A
-// draft without the key has configured nothing yet.
+// ownsDirectory reports whether an image owns its directory, which means that the directory's history and snapshot
+// schedule may be removed when the image is deleted. The image's metadata record the ownership. An unfinished volume
+// without that record owns nothing, because its creation has not configured the directory yet.
 func ownsDirectory(image api.Image, metadata map[string]string) bool {
 	if _, s := stateOf(image.Image); s == creating && metadata[volumeimage.KeyOwnsDirectory] == "" {
 		return false
@@ -18,7 +19,8 @@ func ownsDirectory(image api.Image, metadata map[string]string) bool {
 	return volumeimage.OwnsDirectory(image.UUID, metadata)
 }
 
-// ownedBy reports whether one of the selected images owns the directory.
+// ownedBy reports whether one of the images that selects accepts owns the directory. The deletion of an owning image
+// may also remove the directory's history and snapshot schedule.
 func (d directory) ownedBy(ctx context.Context, selects func(image string) bool) (bool, error) {
 	images, err := d.images(ctx)
 	for _, image := range images {
@@ -36,7 +38,12 @@ func (d directory) ownedBy(ctx context.Context, selects func(image string) bool)
 	return false, err
 }
 
-// recordOwnership records, once, whether a draft owns its directory. It must precede the draft's own settings.
+// recordOwnership decides whether a draft, the unfinished image of a new volume, owns its directory, and stores the
+// answer in the draft's metadata unless they have one already. The deletion of an owning image may also remove the
+// directory's history and snapshot schedule.
+//
+// It must be called before the new volume's settings are applied. Otherwise the volume's own history or schedule would
+// look like one that was there before.
 func (d directory) recordOwnership(ctx context.Context, draft string) error {
 	metadata, err := d.metadata(ctx, draft)
 	if err != nil || metadata[volumeimage.KeyOwnsDirectory] != "" {
@@ -73,7 +80,8 @@ func ownershipValue(image api.Image, owns bool) string {
 	return volumeimage.Disowned
 }
 
-// setOwnership gives the directory to the selected images of volumes, or takes it from them.
+// setOwnership records, in the metadata of each volume's image that selects accepts, whether the image owns the
+// directory. The deletion of an owning image may also remove the directory's history and snapshot schedule.
 func (d directory) setOwnership(ctx context.Context, selects func(image string) bool, owns bool) error {
 	images, err := d.images(ctx)
 	for _, image := range images {

@@ -10,7 +10,8 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// configure applies the settings to the draft and its directory.
+// configure applies the options of a new volume. It marks the unfinished image as shared, and sets the directory's
+// number of masters, its history and its snapshot schedule, each only if the options ask for it.
 func (c creation) configure(ctx context.Context, d directory) error {
 	if c.Shared {
 		req := api.ImageFeatureRequest{Image: c.draft, Feature: events.FeatureShared, Enabled: true}
@@ -38,7 +39,8 @@ func (c creation) configure(ctx context.Context, d directory) error {
 	return d.setSchedule(ctx, o.Schedule)
 }
 
-// setSchedule gives the directory the volumes' schedule. It leaves an equal one alone, which keeps its next time.
+// setSchedule creates or replaces the snapshot schedule of the directory's volumes. It does not replace a schedule with
+// equal settings, so that the time of the next snapshot stays as it is.
 func (d directory) setSchedule(ctx context.Context, settings events.ScheduleSettings) error {
 	status, err := d.status(ctx)
 	if err != nil {
@@ -53,8 +55,9 @@ func (d directory) setSchedule(ctx context.Context, settings events.ScheduleSett
 	})
 }
 
-// settingsFor returns the options, raised to the directory's settings if those protect another volume, even one that
-// only the history has.
+// settingsFor returns the options with which a new volume configures its directory. The directory's present number of
+// masters, history and snapshot schedule may protect another volume, or a removed volume that only the history still
+// contains. In that case, the options are raised so that they weaken none of those settings.
 func (c creation) settingsFor(ctx context.Context, d directory) (Options, error) {
 	o := c.Options
 	if o.Masters == 0 && o.History == 0 && o.Schedule == (events.ScheduleSettings{}) {
@@ -89,8 +92,9 @@ func (c creation) settingsFor(ctx context.Context, d directory) (Options, error)
 	return o, err
 }
 
-// joinSchedules returns a schedule that does what both do. Where they cannot be compared, as with cron lines and
-// repositories, the wanted one decides.
+// joinSchedules merges the snapshot schedule that a directory has with the schedule that a new volume wants. The result
+// takes snapshots at the shorter interval, and keeps whatever either schedule keeps. For settings that cannot be
+// compared, such as cron lines and backup repositories, wanted decides.
 func joinSchedules(has, wanted events.ScheduleSettings) events.ScheduleSettings {
 	s := wanted
 	if has.EverySeconds != 0 && wanted.EverySeconds != 0 {

@@ -70,7 +70,8 @@ func (v found) halfFormatted() bool {
 // errForeign is the cause of the not_found for an image that has a volume's name, but not its record.
 var errForeign = errors.New("was not made as a volume")
 
-// describe returns the volume that an image is, or was before its deletion.
+// describe reads the metadata of an image, and returns the volume that the image is, or was before its deletion. It
+// fails with not_found if the image was not created as a volume.
 func (d directory) describe(ctx context.Context, image api.Image) (found, error) {
 	base, _ := stateOf(image.Image)
 	v := found{dir: d, image: image}
@@ -85,8 +86,8 @@ func (d directory) describe(ctx context.Context, image api.Image) (found, error)
 		return found{}, fault.New(fault.NotFound, "image %s %w", image.Name, errForeign)
 	}
 
-	// A restored backup or a cloned directory has the record of its original. So the recorded name counts only if the id
-	// was made from it.
+	// An image in a restored backup or a cloned directory carries the metadata of its original, including the original's
+	// name. So the recorded name is used only if shortening it gives the name in this volume's id.
 	short := v.ID.Name()
 	space := max(len(short), len("x~")+digestDigits)
 	if shorten(v.Name, space) != short {
@@ -98,7 +99,7 @@ func (d directory) describe(ctx context.Context, image api.Image) (found, error)
 // find returns the volume whose image has a name.
 func (d directory) find(ctx context.Context, name string) (found, error) {
 	image, err := api.ImageInfo.Call(ctx, d, api.ImageRequest{Image: name})
-	if err == nil && image.Image != name { // it was taken for a UUID
+	if err == nil && image.Image != name { // the site has read name as the UUID of another image
 		err = errNoVolume(ID(d.name.Join(name)))
 	}
 	if err != nil {
@@ -142,7 +143,8 @@ func (s *Site) find(ctx context.Context, id ID) (v found, _ error) {
 	return v, err
 }
 
-// requireComplete refuses a directory that may have images which its host does not show.
+// requireComplete returns an error if the absence of an image from the directory does not prove that the image does not
+// exist. That is so while the site has no quorum, and while the directory is a replica that is not complete yet.
 func (d directory) requireComplete(ctx context.Context) error {
 	if d.stale {
 		return fault.New(fault.NoQuorum, "what directory %s has is unknown while the site has no quorum", d.name)
@@ -184,7 +186,8 @@ func (s *Site) List(ctx context.Context, pool string) ([]Volume, error) {
 	return all, err
 }
 
-// gather joins what list returns for each directory of a pool that may have volumes, and returns the first error.
+// gather calls list concurrently for each directory that may have volumes, in one pool or, if pool is empty, in all
+// pools. It returns the concatenated results, together with the first error other than not_found.
 func gather[T any](ctx context.Context, nc *nats.Conn, pool string, list func(directory) ([]T, error)) ([]T, error) {
 	dirs, err := api.DirectoryList.Call(ctx, policy(nc), api.PoolFilter{Pool: pool})
 	if err != nil {
@@ -257,6 +260,7 @@ func (s *Site) Holders(ctx context.Context, id ID) ([]Holder, error) {
 	return v.holders(ctx)
 }
 
+// holders lists the gateways and programs that have the volume open.
 func (v found) holders(ctx context.Context) (all []Holder, _ error) {
 	clients, err := api.ClientList.Call(ctx, v.dir, api.Nothing{})
 	for _, c := range clients {
@@ -271,8 +275,9 @@ func (v found) holders(ctx context.Context) (all []Holder, _ error) {
 	return all, err
 }
 
-// HandOver takes the right to write to a volume from its connected holder of a name or an id, so that another host can
-// attach it. That holder's device fails from then on. Its other volumes are not affected.
+// HandOver takes the right to write to a volume from a connected client, so that another host can attach the volume.
+// holder is the client's name or id. The client's block device for this volume fails from then on, but its other
+// volumes are not affected. HandOver does nothing if that client is disconnected or does not write to the volume.
 func (s *Site) HandOver(ctx context.Context, id ID, holder string) error {
 	v, err := s.find(ctx, id)
 	if err != nil {
@@ -281,13 +286,13 @@ func (s *Site) HandOver(ctx context.Context, id ID, holder string) error {
 	holders, err := v.holders(ctx)
 	isConnectedWriter := func(h Holder) bool { return h.is(holder) && h.Connected && h.Writes }
 	if !slices.ContainsFunc(holders, isConnectedWriter) {
-		return err // attaching evicts a holder that is away
+		return err // a disconnected client needs no hand-over, because the next attach evicts it
 	}
 	return api.ClientHandOver.Do(ctx, v.dir, api.ImageRequest{Image: handle(v.image)})
 }
 
-// Evict takes a volume from its holders of a name or an id, whose devices fail from then on. They lose the other volumes
-// of its group too.
+// Evict evicts the clients that have a volume open and whose name or id is holder. Their block devices fail from then
+// on. An eviction applies to the whole directory, so the clients also lose the other volumes of the volume's group.
 func (s *Site) Evict(ctx context.Context, id ID, holder string) error {
 	v, err := s.find(ctx, id)
 	if err != nil {

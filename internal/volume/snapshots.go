@@ -47,7 +47,9 @@ func (v found) describeSnapshot(s api.Snapshot) foundSnapshot {
 	}
 }
 
-// fileSystem returns the file system that the snapshot's volume was created for, or else the one that it has, or "".
+// fileSystem returns the type of the snapshot's file system, or "" if it has none or the type is unknown. If the volume
+// was created with the option for a file system, that option is the answer. Otherwise fileSystem reads the snapshot's
+// first bytes.
 func (s foundSnapshot) fileSystem(ctx context.Context) (string, error) {
 	if s.of.FileSystem != "" || s.Size < headBytes {
 		return s.of.FileSystem, nil
@@ -62,8 +64,8 @@ func (s foundSnapshot) fileSystem(ctx context.Context) (string, error) {
 // fullName returns the name that commands take for the snapshot.
 func (s foundSnapshot) fullName() string { return s.of.image.Name + "@" + s.Name }
 
-// volumeSnapshots lists the snapshots of the directory's volumes, including the deleted ones. Unless only is empty, it
-// selects the volume with an image of that name.
+// volumeSnapshots lists the snapshots of the directory's volumes, including deleted volumes. If the parameter only is
+// not empty, the list is limited to the volumes whose image has that name, or had it before the deletion.
 func (d directory) volumeSnapshots(ctx context.Context, only string) ([]foundSnapshot, error) {
 	for {
 		all, err := d.tryVolumeSnapshots(ctx, only)
@@ -77,7 +79,9 @@ func (d directory) volumeSnapshots(ctx context.Context, only string) ([]foundSna
 	}
 }
 
-// tryVolumeSnapshots is one attempt of [directory.volumeSnapshots]. It leaves out drafts and work snapshots.
+// tryVolumeSnapshots makes one attempt to list the snapshots of the directory's volumes, including deleted volumes. If
+// the parameter only is not empty, the list is limited to the volumes whose image has or had that name. It leaves out
+// unfinished volumes, and the temporary snapshots that this package takes for its own work.
 func (d directory) tryVolumeSnapshots(ctx context.Context, only string) (all []foundSnapshot, _ error) {
 	images, err := d.images(ctx)
 	if err != nil {
@@ -112,11 +116,13 @@ func (d directory) tryVolumeSnapshots(ctx context.Context, only string) (all []f
 	return all, nil
 }
 
-// compareSnapshots sorts by id. Among the snapshots that share an id, it puts first the one that the id means.
+// compareSnapshots orders snapshots by id. Among snapshots with the same id, it puts first the snapshot to which the id
+// refers.
 //
-// A volume and deleted ones of its name can have snapshots of one name. The id means the present volume's snapshot, and
-// otherwise the latest. If the latest was taken of the whole directory, the id means that of the newest volume: the
-// others were deleted by then.
+// Ids can be equal because a volume and deleted volumes of the same name can each have a snapshot of the same name. The
+// id then refers to the snapshot of the existing volume, or else to the latest snapshot. A snapshot of the whole
+// directory covers several of these volumes at the same time. The id then refers to the snapshot of the newest volume,
+// because the older volumes were already deleted at that time.
 func compareSnapshots(a, b foundSnapshot) int {
 	_, stateA := stateOf(a.of.image.Image)
 	_, stateB := stateOf(b.of.image.Image)
@@ -128,7 +134,9 @@ func compareSnapshots(a, b foundSnapshot) int {
 	)
 }
 
-// findSnapshots returns the snapshot that an id means, and then its namesakes in deleted volumes.
+// findSnapshots returns the snapshots called name of all volumes, existing or deleted, whose image is or was called
+// image. All of them have the same id, and the snapshot to which that id refers comes first. It fails with not_found if
+// there is no such snapshot.
 func (d directory) findSnapshots(ctx context.Context, image, name string) ([]foundSnapshot, error) {
 	all, err := d.volumeSnapshots(ctx, image)
 	if err != nil {
@@ -210,8 +218,8 @@ func (s *Site) CreateSnapshot(ctx context.Context, id ID, name string) (Snapshot
 	return snapshot.Snapshot, err
 }
 
-// takeSnapshot takes a snapshot from which a volume may be made. It refuses during a format, because the new volume could
-// not tell half a file system from data.
+// takeSnapshot takes a snapshot of the volume. It refuses while a format of the volume is unfinished, because a volume
+// that is cloned from the snapshot could not tell the half-made file system from a user's data.
 func (v found) takeSnapshot(ctx context.Context, name string) error {
 	if v.halfFormatted() {
 		return fault.New(fault.NotReady, "volume %s is being formatted: if that was interrupted, mount it once", v.ID)

@@ -23,7 +23,7 @@ func errBroken(d device.Device) error {
 	return fault.New(fault.Busy, "the device of volume %s has failed (%s): %w", d.Image, d.Reason, ErrStale)
 }
 
-// checkDevice returns [ErrStale] unless a device works, and is that of the volume's image.
+// checkDevice returns [ErrStale] if the block device d has failed, or belongs to an image other than the volume's.
 func (v found) checkDevice(ctx context.Context, d device.Device) error {
 	switch {
 	case Broken(d):
@@ -42,8 +42,9 @@ func (v found) checkDevice(ctx context.Context, d device.Device) error {
 	return fault.New(fault.Busy, "volume %s is image %s, but %s has another image (%s): %w", v.ID, v.image.UUID, d.Path, other, ErrStale)
 }
 
-// checkFileSystem returns [ErrStale] if a device's mounted file system has given up after an error, as after an outage
-// that was longer than the gateway's timeout. The device itself works again by then.
+// checkFileSystem returns [ErrStale] if the file system that is mounted from the device at path has aborted after an
+// I/O error. That happens after an outage that was longer than the gateway's timeout. The device itself works again
+// after such an outage, so its state does not show the problem.
 func checkFileSystem(id ID, path string) error {
 	mounts, err := mountsOf(path)
 	i := slices.IndexFunc(mounts, func(m Mount) bool { return m.Root == "/" })

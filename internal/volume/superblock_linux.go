@@ -29,7 +29,8 @@ func probeFileSystem(m Mount) error {
 	if err := root.Sync(); err != nil || m.ReadOnly {
 		return err
 	}
-	// ext4 notices that its journal has aborted only at the next change. Other errors say that it cannot be asked.
+	// ext4 notices that its journal has aborted only at the next change, so force a checkpoint of the journal. An error
+	// other than EIO only means that this ioctl is not available.
 	if err := unix.IoctlSetPointerInt(int(root.Fd()), ioctlExt4Checkpoint, 0); errors.Is(err, unix.EIO) {
 		return fmt.Errorf("its journal has aborted: %w", err)
 	}
@@ -42,6 +43,8 @@ func Thaw(target string) error {
 	return err
 }
 
+// thawAt thaws the file system at path, and reports whether it was frozen. folder is the descriptor of the folder to
+// which path is relative, as in openat(2).
 func thawAt(folder int, path string) (thawed bool, _ error) {
 	root, err := unix.Openat(folder, path, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -57,21 +60,23 @@ func thawAt(folder int, path string) (thawed bool, _ error) {
 	return true, nil
 }
 
-// thawUnmounted thaws a file system that was unmounted while it was frozen, and so keeps its device in use for ever.
+// thawUnmounted thaws a file system that was unmounted while it was frozen, and reports whether the device had such a
+// file system. Unless it is thawed, that file system keeps its device in use forever.
 //
-// It is not thawed before the unmount, because that would also end the freeze of a snapshot, whose hook prevents the
-// unmount while it lasts.
+// Thawing before every unmount would be wrong, because it would also end a freeze that was made for a snapshot. Such a
+// freeze needs no help: the hook that makes it prevents the unmount while the freeze lasts.
 func thawUnmounted(device string) (thawed bool, _ error) {
 	if mounts, err := mountsOf(device); err != nil || len(mounts) > 0 {
 		return false, err
 	}
 	for _, fileSystem := range []string{Ext4, XFS} {
-		// Only a file system that the kernel still has is mounted, never the content of a raw volume.
+		// Mount the device only if the kernel still has a file system active on it, so that the content of a raw block
+		// volume is never mounted.
 		if _, err := os.Stat(filepath.Join("/sys/fs", fileSystem, filepath.Base(device))); err != nil {
 			continue
 		}
 		mount, err := mountNowhere(fileSystem, device, "rw")
-		if errors.Is(err, unix.EBUSY) { // the mode must be the one that it has
+		if errors.Is(err, unix.EBUSY) { // the new mount must have the same mode as the active file system
 			mount, err = mountNowhere(fileSystem, device, "ro")
 		}
 		if err != nil {
@@ -83,7 +88,8 @@ func thawUnmounted(device string) (thawed bool, _ error) {
 	return false, nil
 }
 
-// mountNowhere returns the descriptor of a mount without a path, which ends with this process at the latest.
+// mountNowhere mounts a device without attaching the mount to any path, and returns the mount's file descriptor. mode
+// is "rw" or "ro". The mount ends when the descriptor is closed, and so at the latest when this process exits.
 func mountNowhere(fileSystem, device, mode string) (int, error) {
 	config, err := unix.Fsopen(fileSystem, unix.FSOPEN_CLOEXEC)
 	if err != nil {

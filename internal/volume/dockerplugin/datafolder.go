@@ -20,8 +20,9 @@ func ownerOf(info fs.FileInfo) owner {
 	return owner{}
 }
 
-// makeDataFolder creates the folder with the mode and owner that the Docker at the other end of a connection gives its
-// own volumes. One that has files, or another owner than root, stays as it is.
+// makeDataFolder creates the folder of a mounted volume that containers see. The folder gets the mode and the owner
+// that the Docker daemon gives to its own volumes. docker is the connection to that daemon. An existing folder is left
+// unchanged if it contains files or does not belong to root.
 func makeDataFolder(path string, docker net.Conn) error {
 	const mode = 0o755
 	switch info, err := os.Lstat(path); {

@@ -15,10 +15,11 @@ import (
 	"tidemark/internal/base/sockpeer"
 )
 
-// engineFolder returns the data folder of the dockerd at the other end of a connection, which always has its database of
-// volumes open. It returns "" for any other program.
+// engineFolder returns the data folder of the Docker daemon at the other end of a connection. It finds the folder among
+// the daemon's open files, because the daemon always has its database of volumes open. It returns "" if the peer is any
+// other program.
 func engineFolder(docker net.Conn) string {
-	pid, _, _ := sockpeer.Of(docker) // /proc has no process 0
+	pid, _, _ := sockpeer.Of(docker) // after an error, pid is 0, for which /proc lists no files
 	process := filepath.Join("/proc", strconv.Itoa(pid))
 	files, _ := filepath.Glob(process + "/fd/*") // the pattern is valid
 	for _, file := range files {
@@ -30,8 +31,10 @@ func engineFolder(docker net.Conn) string {
 	return ""
 }
 
-// containersRoot returns the ids that root has in an engine's containers. With userns-remap, the engine's folder is called
-// UID.GID, and belongs to that group. One that is named after a version, such as 24.0, belongs to root.
+// containersRoot returns the user and the group of the host to which a Docker daemon maps root in its containers.
+// folder is the daemon's data folder. With Docker's option userns-remap, that folder is named UID.GID and belongs to
+// the group GID. The group is checked, because a folder that is named after a version, such as 24.0, has the same form
+// but belongs to root. Without remapping, the result is the zero value, which means root.
 func containersRoot(folder string) (root owner) {
 	if _, err := fmt.Sscanf(filepath.Base(folder), "%d.%d", &root.uid, &root.gid); err != nil || root.gid == 0 {
 		return owner{}
@@ -42,7 +45,8 @@ func containersRoot(folder string) (root owner) {
 	return root
 }
 
-// containerWith returns the id of a container of an engine that refers to a plugin's volume, or "".
+// containerWith returns the id of a container that refers to the named volume of a plugin, or "" if it finds none. It
+// reads the containers' configurations in folder, the Docker daemon's data folder, which is empty if unknown.
 func containerWith(folder, name string) string {
 	if folder == "" {
 		return ""

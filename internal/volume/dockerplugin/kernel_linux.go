@@ -7,7 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// kernelRefuses has the kernel parse a mount option, and mounts nothing. A kernel that cannot be asked refuses none.
+// kernelRefuses reports whether the kernel rejects a mount option for a type of file system. It only has the kernel
+// parse the option, and mounts nothing. It returns false if the kernel cannot be asked.
 func kernelRefuses(fileSystem, option string) bool {
 	fd, err := unix.Fsopen(fileSystem, unix.FSOPEN_CLOEXEC)
 	if err != nil {

@@ -23,7 +23,8 @@ const (
 	usersMax = 1 << 16
 )
 
-// users are those that Docker has announced for a volume, since the plugin's start.
+// users tracks the users of a volume, such as containers, for which Docker has sent a Mount but no Unmount since the
+// plugin's start.
 type users struct {
 	turn    chan struct{} // holds a token while a request for the volume runs, and so guards the fields below waiting
 	waiting int           // requests that have the turn or wait for it; guarded by Plugin.mu
@@ -46,12 +47,15 @@ func (u *users) remove(id string) {
 	}
 }
 
-// mayBeStarting reports whether a user may need the volume that the kernel does not show yet.
+// mayBeStarting reports whether a container may be about to use the volume, although the kernel does not show the
+// container's mount yet. That is assumed for startTimeout after Docker's last Mount request, unless every Mount has had
+// its Unmount.
 func (u *users) mayBeStarting(now time.Time) bool {
 	return len(u.counts) > 0 && now.Sub(u.lastMount) < startTimeout
 }
 
-// withUsers calls f with the users of a volume, while no other call does.
+// withUsers locks a volume, and calls f with the record of the volume's users, such as containers. So the requests for
+// one volume run one at a time. It fails if ctx ends before it gets the lock.
 func (p *Plugin) withUsers(ctx context.Context, id volume.ID, f func(*users) error) error {
 	p.mu.Lock()
 	u := p.users[id]
@@ -85,13 +89,15 @@ func (p *Plugin) dataOf(id volume.ID) string   { return filepath.Join(p.targetOf
 
 // mountpoint returns the path that containers get, or "" if the volume is not mounted.
 func (p *Plugin) mountpoint(id volume.ID) string {
-	if _, mounted, _ := volume.MountAt(p.targetOf(id)); !mounted { // Docker only shows it
+	if _, mounted, _ := volume.MountAt(p.targetOf(id)); !mounted { // an error is harmless: Docker only displays the path
 		return ""
 	}
 	return p.dataOf(id)
 }
 
-// mount answers Docker's Mount. It first releases a volume that is stale here, unless a container still has it.
+// mount answers Docker's Mount request: it mounts the volume on this host, and records the new user. If an existing
+// mount is stale, because its device or file system has failed or belongs to another image, mount first unmounts and
+// detaches the volume, unless a container still uses it.
 func (p *Plugin) mount(ctx context.Context, r request) (reply, error) {
 	site, id, err := p.locate(r.Name)
 	if err != nil {
@@ -100,7 +106,7 @@ func (p *Plugin) mount(ctx context.Context, r request) (reply, error) {
 	host := volume.Host{Site: site, Devices: p.cfg.Devices, Log: p.cfg.Log}
 	return reply{Mountpoint: p.dataOf(id)}, p.withUsers(ctx, id, func(u *users) error {
 		if err := host.Check(ctx, id); errors.Is(err, volume.ErrStale) {
-			clear(u.counts) // none of them can start on it
+			clear(u.counts) // forget the containers that may be starting, because none can start on a stale volume
 			if err := p.releaseIfUnused(ctx, id, u, bindMounts); err != nil {
 				return err
 			}
@@ -108,7 +114,8 @@ func (p *Plugin) mount(ctx context.Context, r request) (reply, error) {
 			return err
 		}
 
-		// After a failure the folder stays for a sweep, because a device may still appear.
+		// The folder marks the volume as attached by this plugin. It stays even if the mount fails, because a device may
+		// still appear, which the periodic sweep must then detach.
 		if err := os.MkdirAll(p.folderOf(id), 0o700); err != nil {
 			return err
 		}
@@ -134,7 +141,9 @@ func (p *Plugin) unmount(ctx context.Context, r request) (reply, error) {
 	})
 }
 
-// releaseIfUnused unmounts and detaches a volume, unless it has a user. bound is [bindMounts]. It does not need the site.
+// releaseIfUnused unmounts and detaches a volume, unless a container uses it or may be about to. bound returns the
+// numbers of the devices that containers have mounted. It is [bindMounts], or a cached form of it. releaseIfUnused
+// works while the site is unreachable.
 func (p *Plugin) releaseIfUnused(ctx context.Context, id volume.ID, u *users, bound func() (map[uint64]bool, error)) error {
 	if _, err := os.Lstat(p.folderOf(id)); err != nil { // without its folder, the plugin has not attached the volume
 		return vfs.IgnoreMissing(err)
@@ -164,7 +173,8 @@ func (p *Plugin) releaseIfUnused(ctx context.Context, id volume.ID, u *users, bo
 	if err := volume.Unmount(target); err != nil {
 		return err
 	}
-	// A mount namespace that was made meanwhile has a copy of the mount. Removing the mount point ends those.
+	// Each mount namespace that was created while the volume was mounted has a copy of the mount. Removing the mount point
+	// unmounts those copies.
 	if err := vfs.IgnoreMissing(os.Remove(target)); err != nil {
 		return err
 	}
@@ -174,7 +184,8 @@ func (p *Plugin) releaseIfUnused(ctx context.Context, id volume.ID, u *users, bo
 	return os.Remove(p.folderOf(id))
 }
 
-// bindMounts returns the devices of which any process has a subfolder mounted, as a container has of its volumes.
+// bindMounts reports, by device number, whether any process has a subfolder of the device's file system mounted. A
+// container mounts a subfolder of each of its volumes, so this shows which volumes are in use.
 func bindMounts() (map[uint64]bool, error) {
 	entries, err := os.ReadDir("/proc")
 	devices := map[uint64]bool{}
@@ -197,13 +208,15 @@ func bindMounts() (map[uint64]bool, error) {
 	return devices, err
 }
 
-// sweep releases the volumes whose last user has ended without an Unmount.
+// sweep unmounts and detaches the volumes that no container uses any more, but for which Docker has sent no Unmount
+// request.
 func (p *Plugin) sweep(ctx context.Context) {
 	entries, err := os.ReadDir(p.cfg.Folder)
 	if vfs.IgnoreMissing(err) != nil {
 		p.cfg.Log.Warn("unused volumes cannot be found", "error", err)
 	}
-	// One look at the processes serves all volumes. A container that it misses has had its Mount within startTimeout.
+	// The mounts of all processes are read only once for all volumes. A container that starts after that is still safe,
+	// because releaseIfUnused keeps a volume for startTimeout after a Mount request.
 	bound := sync.OnceValues(bindMounts)
 	ctx, cancel := context.WithTimeout(ctx, startTimeout/2)
 	defer cancel()
@@ -213,7 +226,8 @@ func (p *Plugin) sweep(ctx context.Context) {
 		if !ok || !e.IsDir() || ctx.Err() != nil {
 			continue
 		}
-		// A container cannot end while it waits for a dead device, and neither can a request that has the turn.
+		// If the process that served the device has died, make its pending I/O fail. Until then, a container that waits for
+		// that I/O cannot exit, and a request that waits for it keeps the volume's lock, which withUsers needs.
 		if i := slices.IndexFunc(devices, func(d device.Device) bool { return d.Image == string(id) }); i >= 0 {
 			_ = volume.Host{Devices: p.cfg.Devices}.EndRequests(ctx, devices[i]) // the next sweep tries again
 		}

@@ -125,7 +125,9 @@ func (p *Plugin) remove(ctx context.Context, r request) (reply, error) {
 	})
 }
 
-// lookUp describes a volume. Its error is [errUnanswered] unless the volume is known not to exist.
+// lookUp describes a volume, for Docker's Get request. Docker takes any error in the reply to mean that the volume does
+// not exist. So every error other than a proven not_found is wrapped in [errUnanswered], which makes the plugin close
+// the connection instead of replying.
 func (p *Plugin) lookUp(ctx context.Context, id volume.ID) (v volume.Volume, _ error) {
 	site, err := p.cfg.Connect()
 	if err != nil {
@@ -143,7 +145,8 @@ func isOutage(err error) bool {
 	return slices.Contains([]fault.Code{fault.Timeout, fault.NotReady, fault.NoQuorum, fault.Fenced}, fault.CodeOf(err))
 }
 
-// get answers Docker's Get. During an outage it holds the request for up to [holdTimeout], unless the plugin is stopping.
+// get answers Docker's Get request with the description of a volume. While the site is unavailable, it keeps trying for
+// up to [holdTimeout], or until the channel stopping shows that the plugin is shutting down.
 func (p *Plugin) get(ctx context.Context, r request, stopping <-chan struct{}) (reply, error) {
 	id, err := p.idOf(r.Name)
 	if err != nil {

@@ -61,8 +61,8 @@ type description struct {
 // connKey is the key of a request's connection in its context.
 type connKey struct{}
 
-// Serve answers Docker, and releases unused volumes, until ctx ends. Then it finishes the running requests, which Docker
-// cannot repeat. It leaves mounted what is mounted.
+// Serve answers Docker's requests, and detaches unused volumes, until ctx ends. It then finishes the running requests,
+// because Docker cannot repeat them. Mounted volumes stay mounted when Serve returns.
 func (p *Plugin) Serve(ctx context.Context, l net.Listener) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var background sync.WaitGroup
@@ -102,7 +102,9 @@ func (p *Plugin) keepSweeping(ctx context.Context) {
 	}
 }
 
-// readRequest reads the body of a request, if its method has arguments.
+// readRequest decodes the body of a Docker request, if its method has arguments. It returns [errUnanswered], which
+// closes the connection without a reply, for a missing body and for a malformed Get. Docker would take an error in the
+// reply to a Get to mean that the volume does not exist.
 func readRequest(method string, body io.Reader) (in request, _ error) {
 	if method == "Plugin.Activate" || method == "VolumeDriver.Capabilities" || method == "VolumeDriver.List" {
 		return in, nil
@@ -134,7 +136,8 @@ func (p *Plugin) handler(stopping <-chan struct{}) http.Handler {
 			}
 
 			unanswered := errors.Is(err, errUnanswered)
-			failed := err != nil && fault.CodeOf(err) != fault.NotFound // Docker asks every plugin about every name
+			// not_found is normal and is not logged, because Docker asks every plugin about every volume name.
+			failed := err != nil && fault.CodeOf(err) != fault.NotFound
 			if unanswered || failed {
 				p.cfg.Log.Warn("a request has failed", "request", method, "volume", in.Name, "error", err)
 			}

@@ -7,7 +7,8 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// finishRemovals frees the volumes whose removal an earlier run has not finished. Docker sends no second Remove for them.
+// finishRemovals frees the space of volumes whose removal an earlier run of the plugin has not finished, because Docker
+// sends no second Remove for them. It tries until it succeeds or ctx ends.
 func (p *Plugin) finishRemovals(ctx context.Context) {
 	backoff := wait.Backoff{First: sweepInterval, Max: time.Hour}
 	for {

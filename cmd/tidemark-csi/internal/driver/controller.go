@@ -87,7 +87,7 @@ func describeVolume(v volume.Volume) *csi.Volume {
 	d := &csi.Volume{VolumeId: string(v.ID), CapacityBytes: int64(v.Size)}
 	switch {
 	case v.From == "":
-	case v.From == string(volumeIn(v.From)): // the id names no snapshot
+	case v.From == string(volumeIn(v.From)): // the source's id has no @SNAPSHOT, so the source is a volume
 		source := &csi.VolumeContentSource_VolumeSource{VolumeId: v.From}
 		d.ContentSource = &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Volume{Volume: source}}
 	default:
@@ -113,7 +113,8 @@ func (c *Controller) DeleteVolume(ctx context.Context, req *csi.DeleteVolumeRequ
 		return &csi.DeleteVolumeResponse{}, c.unlessReplica(refusal)
 	}
 
-	// A node that is gone never unstages, so the volume is taken from such nodes.
+	// The volume is in use. A Kubernetes node that is deleted or out of service never releases its volumes, so evict the
+	// gateways of such nodes. Fence.take fails for any other client that has the volume open.
 	holders, err := c.Site.Holders(ctx, id)
 	if fault.CodeOf(err) == fault.NotFound { // the volume is gone, but its space is not free yet
 		return nil, refusal
@@ -128,8 +129,11 @@ func (c *Controller) DeleteVolume(ctx context.Context, req *csi.DeleteVolumeRequ
 	return &csi.DeleteVolumeResponse{}, c.Site.Delete(ctx, id)
 }
 
-// unlessReplica lets a deletion at a replica succeed, although it has deleted nothing. The sidecars repeat a failed one for
-// ever, and would so delete the other cluster's data at the moment when this site is promoted.
+// unlessReplica returns err, the result of deleting a volume or a snapshot, unless the deletion was refused because
+// this site has only a replica. In that case it reports success, although nothing was deleted.
+//
+// Kubernetes' CSI sidecars repeat a failed deletion forever. The deletion would therefore succeed as soon as this site
+// is promoted, and destroy data that belongs to the Kubernetes cluster at the other site.
 func (c *Controller) unlessReplica(err error) error {
 	if fault.CodeOf(err) != fault.NotPrimary {
 		return err
@@ -157,7 +161,8 @@ func (c *Controller) ControllerExpandVolume(ctx context.Context, req *csi.Contro
 	return &csi.ControllerExpandVolumeResponse{CapacityBytes: int64(v.Size), NodeExpansionRequired: true}, err
 }
 
-// ValidateVolumeCapabilities says whether a volume can be used in all of some ways.
+// ValidateVolumeCapabilities tells whether a volume supports all the capabilities, that is, the access types and modes,
+// that the request lists.
 func (c *Controller) ValidateVolumeCapabilities(ctx context.Context, req *csi.ValidateVolumeCapabilitiesRequest) (*csi.ValidateVolumeCapabilitiesResponse, error) {
 	if req.GetVolumeId() == "" || len(req.GetVolumeCapabilities()) == 0 {
 		return nil, fault.New(fault.Usage, "the request needs a volume id and a volume capability")
@@ -189,7 +194,8 @@ func (c *Controller) ListVolumes(ctx context.Context, req *csi.ListVolumesReques
 	return reply, err
 }
 
-// GetCapacity returns the site's free space. Volumes are sparse, so that is no limit for their sizes.
+// GetCapacity returns the site's free space. Volumes take space only as they are written, so the free space does not
+// limit their sizes.
 func (c *Controller) GetCapacity(ctx context.Context, _ *csi.GetCapacityRequest) (*csi.GetCapacityResponse, error) {
 	free, err := c.Site.Capacity(ctx)
 	return &csi.GetCapacityResponse{AvailableCapacity: int64(min(free, math.MaxInt64))}, err

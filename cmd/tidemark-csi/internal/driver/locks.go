@@ -24,7 +24,8 @@ func (l *locks) lock(id volume.ID) (unlock func(), _ error) { return l.add(id, e
 // share is for a call that needs a volume to stay, such as one of many that copy from it.
 func (l *locks) share(id volume.ID) (unlock func(), _ error) { return l.add(id, 1) }
 
-// add counts one more user of a volume: n is 1 for a reader, or exclusive.
+// add locks a volume, and returns the function that unlocks it. n is 1 for a shared lock, or the constant exclusive. If
+// another call holds a conflicting lock, add does not wait, but fails with Aborted.
 func (l *locks) add(id volume.ID, n int) (unlock func(), _ error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -9,8 +9,11 @@ import (
 	"tidemark/internal/volume"
 )
 
-// mountableSize rounds the size of a new volume up to what its file system needs, if the limit allows that.
-// It refuses a request whose volume could not be mounted as it asks. A copy is rounded too, because its source was.
+// mountableSize returns the size for a new volume. If the volume is to be mounted, o.Size is raised to the minimum of
+// its file system, provided that the request's size limit allows that. A size of 0, which means the default or the
+// source's size, stays 0. The size of a clone is raised too, because the size of its source was raised in the same way.
+//
+// It fails if the volume could not be mounted in the way that the request asks for.
 func mountableSize(o volume.Options, req *csi.CreateVolumeRequest) (uint64, error) {
 	least := volume.SizeMin(o.FileSystem)
 	limit := cmp.Or(uint64(req.GetCapacityRange().GetLimitBytes()), least)

@@ -30,7 +30,7 @@ func mountsOf(device string) ([]volume.Mount, error) {
 	}), err
 }
 
-// split returns the mount at a path, or nil, and the others.
+// split returns the mount at path, or nil if there is none, and all mounts at other paths.
 func split(mounts []volume.Mount, path string) (at *volume.Mount, others []volume.Mount) {
 	path = filepath.Clean(path)
 	if parent, err := filepath.EvalSymlinks(filepath.Dir(path)); err == nil { // the kernel lists real paths
@@ -46,7 +46,7 @@ func split(mounts []volume.Mount, path string) (at *volume.Mount, others []volum
 	return at, others
 }
 
-// bind makes a folder or a device file appear at target, which it creates.
+// bind creates target, and bind-mounts source there. source is a folder or a device file.
 func bind(source, target string, readOnly bool) error {
 	info, err := os.Stat(source)
 	if err != nil {

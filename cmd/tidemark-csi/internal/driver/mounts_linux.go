@@ -6,8 +6,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// bindMount makes a read-only bind in one step. A remount would leave it writable if the driver is killed, and would not
-// propagate from the driver's container to the node.
+// bindMount bind-mounts source at target. A read-only mount is made read-only before it appears at target. Remounting
+// it afterwards would leave it writable if the driver were killed in between, and a remount would not propagate from
+// the driver's container to the node.
 func bindMount(source, target string, readOnly bool) error {
 	if !readOnly {
 		return unix.Mount(source, target, "", unix.MS_BIND, "")

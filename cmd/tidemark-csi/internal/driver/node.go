@@ -31,18 +31,20 @@ type Node struct {
 	Host  volume.Host
 	Fence Fence
 	locks locks
-	// restaging maps the id of each volume that a publication has begun to stage again to the error that says why. The
-	// kubelet still takes such a volume for staged, so only the next publication can finish that.
+	// restaging has an entry for each stale volume that NodePublishVolume has tried and failed to stage again. The key is
+	// the volume's id, and the value is the error that showed the volume to be stale. The kubelet still believes that such
+	// a volume is staged, so only the next NodePublishVolume can finish the staging.
 	restaging sync.Map
 }
 
 func (n *Node) register(s grpc.ServiceRegistrar) { csi.RegisterNodeServer(s, n) }
 
-// WatchDevices fails the requests of dead devices until ctx ends. On the kernel's NBD client they would wait for ever, so
-// their pods could not end, and the kubelet would never unstage.
+// WatchDevices periodically looks for dead devices, whose helper process has ended, and makes their pending I/O fail.
+// It returns when ctx ends. With the kernel's NBD client, that I/O would otherwise wait forever. The pods that use the
+// device could then not exit, and the kubelet would never unstage the volume.
 func (n *Node) WatchDevices(ctx context.Context) {
 	for {
-		all, _ := n.Host.Devices.List(ctx) // their service is down when they have just died
+		all, _ := n.Host.Devices.List(ctx) // an error is expected: `map serve` is down when its devices have just died
 		for _, d := range all {
 			if d.State != device.Dead {
 				continue
@@ -57,8 +59,9 @@ func (n *Node) WatchDevices(ctx context.Context) {
 	}
 }
 
-// endRequests fails the requests of a dead device. It keeps the device open meanwhile, so that it is not removed while it
-// may be published.
+// endRequests makes the pending I/O of a device fail, after the helper process that served the device has ended. That
+// is done by an attempt to detach the device. endRequests keeps the device open during the attempt, so that the device
+// is not actually removed, because it may still be bind-mounted into a pod.
 func (n *Node) endRequests(ctx context.Context, d device.Device) error {
 	if d.Path == "" {
 		return nil
@@ -92,8 +95,9 @@ func (*Node) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesReques
 	return reply, nil
 }
 
-// change does some work on a volume under its lock. The work outlasts a caller that gives up: a long format would
-// otherwise never end, and a device could appear after the call that was to remove it.
+// change calls work while it holds the volume's lock. The work continues, for up to callTimeout, even if the kubelet
+// cancels its call. Otherwise a long format would never finish, and an abandoned map could create its device after a
+// later call that was meant to remove the device.
 func (n *Node) change(ctx context.Context, volumeID string, work func(context.Context, volume.ID) error) error {
 	if err := required("volume id", volumeID); err != nil {
 		return err
@@ -126,7 +130,8 @@ func (n *Node) NodeStageVolume(ctx context.Context, req *csi.NodeStageVolumeRequ
 		if err == nil || fault.CodeOf(err) == fault.Exists {
 			return err
 		}
-		// After a final error the kubelet never unstages, so a device that is left would keep the volume at this node.
+		// After an error that it considers final, the kubelet does not unstage the volume, so a remaining device would tie
+		// the volume to this node. While a device may remain, report Unavailable, which the kubelet does not consider final.
 		if _, deviceErr := n.Host.Device(ctx, id); fault.CodeOf(deviceErr) != fault.NotFound {
 			return status.Error(codes.Unavailable, status.Convert(err).Message())
 		}
@@ -149,7 +154,7 @@ func (n *Node) stage(ctx context.Context, id volume.ID, a access, staging string
 		})
 	}
 
-	// The kubelet stages a raw volume again for each pod, and a device that is published stays as it is.
+	// The kubelet stages a raw block volume again for each pod. If a pod uses the device already, it must not be replaced.
 	_, targets, err := n.publications(ctx, id)
 	if fault.Ignore(fault.NotFound, err) != nil || len(targets) > 0 {
 		return err
@@ -158,8 +163,9 @@ func (n *Node) stage(ctx context.Context, id volume.ID, a access, staging string
 	return err
 }
 
-// restage replaces a stale staging, unless a pod still has it. The kubelet does not unstage a volume while a new pod
-// waits for it.
+// restage unstages a stale volume and stages it again. A volume is stale if its device or file system has failed or
+// belongs to another image, and why is the error that has shown this. restage fails if a pod still uses the volume. The
+// driver must do this itself, because the kubelet does not unstage a volume while a new pod waits for it.
 func (n *Node) restage(ctx context.Context, id volume.ID, a access, staging string, why error) error {
 	if err := n.unstage(ctx, id, staging); err != nil {
 		return fmt.Errorf("%w: %w", why, err)
@@ -168,7 +174,8 @@ func (n *Node) restage(ctx context.Context, id volume.ID, a access, staging stri
 	return n.stage(ctx, id, a, staging)
 }
 
-// fenced calls attach, and again after it has taken the volume from a node that is gone.
+// fenced calls attach. If attach fails because another gateway writes to the volume, and that gateway's Kubernetes node
+// is deleted or out of service, fenced takes the volume from that gateway and calls attach again.
 func (n *Node) fenced(ctx context.Context, id volume.ID, attach func() error) error {
 	err := attach()
 	held, ok := errors.AsType[*device.HeldError](err)
@@ -181,7 +188,8 @@ func (n *Node) fenced(ctx context.Context, id volume.ID, attach func() error) er
 	return attach()
 }
 
-// mapAs maps a raw volume that is not published, in place of a device of the other mode.
+// mapAs maps a raw block volume read-only or writable, and returns the path of its device. If the volume is mapped in
+// the other mode, mapAs detaches it first, so the caller must have checked that no pod uses the device.
 func (n *Node) mapAs(ctx context.Context, id volume.ID, readOnly bool) (path string, err error) {
 	d, err := n.Host.Device(ctx, id)
 	if err == nil && d.ReadOnly != readOnly {
@@ -197,7 +205,8 @@ func (n *Node) mapAs(ctx context.Context, id volume.ID, readOnly bool) (path str
 	return path, err
 }
 
-// publications returns a volume's device, and the paths at which that or its file system is mounted.
+// publications returns a volume's block device on this node, and all mounts of the device's file system or of its
+// device file. Those are the mounts at the staging path and at the paths of pods.
 func (n *Node) publications(ctx context.Context, id volume.ID) (device.Device, []volume.Mount, error) {
 	d, err := n.Host.Device(ctx, id)
 	if err != nil || d.Path == "" { // a dead helper may have left no device
@@ -219,7 +228,8 @@ func (n *Node) NodeUnstageVolume(ctx context.Context, req *csi.NodeUnstageVolume
 	})
 }
 
-// unstage unmounts and detaches a volume, unless it is still published.
+// unstage unmounts a volume from the staging path, and detaches its device. It fails with busy if the volume is still
+// mounted at a pod's path.
 func (n *Node) unstage(ctx context.Context, id volume.ID, staging string) error {
 	d, mounts, err := n.publications(ctx, id)
 	if fault.Ignore(fault.NotFound, err) != nil {
@@ -262,7 +272,9 @@ func (n *Node) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolume
 	})
 }
 
-// publish binds a staged file system or a raw device to a pod's path. It first checks that the volume is not stale.
+// publish makes a staged volume appear at target, the path of a pod. It bind-mounts either the file system at the
+// staging path or, for a raw block volume, the device file. It first checks that the volume is not stale, that is, that
+// its device and file system still work and belong to the right image.
 func (n *Node) publish(ctx context.Context, id volume.ID, a access, staging, target string) error {
 	d, mounts, err := n.publications(ctx, id)
 	if fault.Ignore(fault.NotFound, err) != nil {
@@ -270,10 +282,11 @@ func (n *Node) publish(ctx context.Context, id volume.ID, a access, staging, tar
 	}
 	staged, mounts := split(mounts, staging)
 	published, others := split(mounts, target)
-	readOnly := a.readOnly || (staged != nil && staged.ReadOnly) // by a mount option
+	readOnly := a.readOnly || (staged != nil && staged.ReadOnly) // a mount option may have made the staged mount read-only
 
-	// Without a mount at the staging path, a bind would give the pod a folder of the node's own disk. But the first pod may
-	// finish a restaging that an earlier publication has begun.
+	// Without a mount at the staging path, a bind mount would give the pod a folder of the node's own disk, so that is
+	// refused. The exception is a stale volume that an earlier call has unmounted and failed to mount again. If no other
+	// pod uses that volume, prepareForFirstPod mounts it below.
 	_, restaging := n.restaging.Load(id)
 	finishesRestaging := restaging && len(others) == 0
 	lacksMount := !a.block && staged == nil && !finishesRestaging
@@ -311,7 +324,9 @@ func (n *Node) publish(ctx context.Context, id volume.ID, a access, staging, tar
 	return bind(staging, target, a.readOnly)
 }
 
-// prepareForFirstPod makes a staged file system that no pod has fit for use.
+// prepareForFirstPod makes sure that a staged file system, which no pod uses at present, works for a new pod. If the
+// volume is stale, because its device or file system has failed or belongs to another image, it is unmounted and staged
+// again. A failure of that is remembered in n.restaging, so that the next call tries again.
 func (n *Node) prepareForFirstPod(ctx context.Context, id volume.ID, a access, staging string) error {
 	stored, _ := n.restaging.Load(id)
 	why, restagingBegun := stored.(error)
@@ -319,7 +334,7 @@ func (n *Node) prepareForFirstPod(ctx context.Context, id volume.ID, a access, s
 		why = n.Host.Check(ctx, id)
 	}
 	switch {
-	case why == nil: // the last pod may have left it frozen
+	case why == nil: // the volume works, but the previous pod may have left its file system frozen
 		return volume.Thaw(staging)
 	case !errors.Is(why, volume.ErrStale):
 		return why
@@ -378,7 +393,7 @@ func (n *Node) NodeGetVolumeStats(ctx context.Context, req *csi.NodeGetVolumeSta
 	if m == nil {
 		return nil, fault.New(fault.NotFound, "volume %s is not at %s", req.GetVolumeId(), req.GetVolumePath())
 	}
-	if m.Root != "/" { // the device file
+	if m.Root != "/" { // a bind mount of the device file, so the volume is a raw block device
 		size := describeUsage(csi.VolumeUsage_BYTES, volume.Usage{Total: d.Size})
 		return &csi.NodeGetVolumeStatsResponse{Usage: []*csi.VolumeUsage{size}}, nil
 	}

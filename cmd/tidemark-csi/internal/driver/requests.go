@@ -79,7 +79,8 @@ type access struct {
 	onePod     bool
 }
 
-// accessOf returns what a capability asks for, or why no volume offers that.
+// accessOf translates a CSI volume capability into the way in which the volume is to be used. It fails if the driver
+// supports that capability for no volume.
 func accessOf(c *csi.VolumeCapability) (access, error) {
 	a := access{block: c.GetBlock() != nil, fileSystem: c.GetMount().GetFsType(), options: c.GetMount().GetMountFlags()}
 	if !a.block && c.GetMount() == nil {
@@ -110,7 +111,8 @@ func accessOf(c *csi.VolumeCapability) (access, error) {
 
 func (a access) manyWriters() bool { return a.manyNodes && !a.readOnly }
 
-// check returns why a volume cannot be used in this way.
+// check returns an error if a volume cannot be used in this way. shared says whether the volume was created for several
+// writers.
 func (a access) check(shared bool) error {
 	switch {
 	case shared && !a.block:
@@ -121,7 +123,8 @@ func (a access) check(shared bool) error {
 	return nil
 }
 
-// checkOffered returns why a volume cannot be used with one of the capabilities.
+// checkOffered returns an error unless a volume supports all of the capabilities. shared says whether the volume is
+// created for several writers.
 func checkOffered(shared bool, capabilities []*csi.VolumeCapability) error {
 	for _, c := range capabilities {
 		a, err := accessOf(c)
@@ -142,7 +145,8 @@ func ownParameters(all map[string]string) map[string]string {
 	return own
 }
 
-// optionsOf returns the volume that a request asks for.
+// optionsOf translates a CreateVolume request, including the parameters of its storage class, into the options of the
+// new volume.
 func optionsOf(req *csi.CreateVolumeRequest) (volume.Options, error) {
 	if len(req.GetVolumeCapabilities()) == 0 || len(req.GetMutableParameters()) > 0 {
 		return volume.Options{}, fault.New(fault.Usage, "the request needs a volume capability, and can have no mutable parameters")
@@ -181,7 +185,8 @@ func optionsOf(req *csi.CreateVolumeRequest) (volume.Options, error) {
 	return o, checkOffered(o.Shared, req.GetVolumeCapabilities())
 }
 
-// sizeIn chooses a size in a range. It returns zero if there is no range.
+// sizeIn chooses a volume size in a capacity range: the smallest multiple of sizeUnit that has the required bytes or,
+// if the range has only a limit, the largest multiple within the limit. It returns zero if the range has neither bound.
 func sizeIn(r *csi.CapacityRange) (uint64, error) {
 	if r.GetRequiredBytes() < 0 || r.GetLimitBytes() < 0 {
 		return 0, fault.New(fault.Usage, "the capacity range is negative")
@@ -203,8 +208,9 @@ func fits(r *csi.CapacityRange, size uint64) bool {
 	return size >= uint64(r.GetRequiredBytes()) && (r.GetLimitBytes() == 0 || size <= uint64(r.GetLimitBytes()))
 }
 
-// pageOf returns a page of a list that is sorted by id. A token is the last id of the previous page, so it stays valid
-// while the list changes.
+// pageOf returns one page of a list that is sorted by id, and the token for the next page, or "" after the last page. A
+// token is the last id of the previous page, so it stays valid while the list changes. An empty token asks for the
+// first page, and an entriesMax of 0 sets no limit.
 func pageOf[T any](all []T, idOf func(T) string, token string, entriesMax int32) (page []T, next string, _ error) {
 	switch {
 	case entriesMax < 0:

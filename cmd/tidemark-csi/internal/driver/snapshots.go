@@ -37,9 +37,9 @@ func (c *Controller) CreateSnapshot(ctx context.Context, req *csi.CreateSnapshot
 	return &csi.CreateSnapshotResponse{Snapshot: describeSnapshot(s)}, err
 }
 
-// hasNamesake reports whether another volume is known to have a snapshot of a name, which the specification forbids.
-// A namesake would do no harm, because ids include the volume. So errors are ignored: a volume that is down must not stop
-// the snapshots of the others.
+// hasNamesake reports whether a volume other than id is known to have a snapshot with the given name. The CSI
+// specification forbids such duplicates. A duplicate would do no harm here, because a snapshot's id includes its
+// volume. So errors are ignored, lest one unavailable volume prevent snapshots of all other volumes.
 func (c *Controller) hasNamesake(ctx context.Context, id volume.ID, name string) bool {
 	ctx, cancel := context.WithTimeout(ctx, namesakeTimeout)
 	defer cancel()

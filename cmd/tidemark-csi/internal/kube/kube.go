@@ -101,8 +101,9 @@ func (c *Client) CreateSecret(ctx context.Context, name string, files map[string
 	return nil
 }
 
-// get reads an object of a collection. It reports that there is none only if the API server says so of this very name:
-// a proxy, or a wrong address, answers 404 too.
+// get reads the named Kubernetes object into object. collection is the path of the object's collection below /api/v1.
+// get reports a missing object (found is false, without an error) only if the 404 reply names this very object, because
+// a proxy or a wrong address answers 404 too.
 func (c *Client) get(ctx context.Context, name string, object any, collection ...string) (found bool, _ error) {
 	path := append(slices.Clone(collection), name)
 	code, reply, err := c.send(ctx, http.MethodGet, nil, path...)

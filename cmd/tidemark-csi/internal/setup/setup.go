@@ -39,7 +39,9 @@ type Config struct {
 	Log        *slog.Logger
 }
 
-// Run creates what is missing. It waits for the site until ctx ends.
+// Run creates the Kubernetes secrets and the pool that a new installation needs, unless they exist. It first creates
+// the secrets without which the site's nodes cannot start. It then waits for the site, until ctx ends, and creates the
+// pool and the keys for the gateways and the driver.
 func Run(ctx context.Context, cfg Config) error {
 	for name, file := range map[string]string{"tidemark-cluster": "cluster.secret", "tidemark-http": "http.token"} {
 		random := func() (map[string]string, error) { return map[string]string{file: rand.Text() + rand.Text()}, nil }
@@ -74,7 +76,8 @@ func (cfg Config) ensureSecret(ctx context.Context, name string, content func() 
 	return cfg.Kubernetes.CreateSecret(ctx, name, files)
 }
 
-// awaitPool returns a connection to the site once that has the pool.
+// awaitPool tries to connect to the site and create the pool until that succeeds, and returns the connection. It gives
+// up after a usage error, or when ctx ends.
 func (cfg Config) awaitPool(ctx context.Context) (*bus.Bus, error) {
 	var logged string // the last error that was logged
 	for {
@@ -111,7 +114,8 @@ func (cfg Config) createPool(ctx context.Context) (*bus.Bus, error) {
 	return site, nil
 }
 
-// invite has the site admit a new key, and returns the files with which its bearer connects.
+// invite generates a key, and has the site accept it for a role. It returns the contents of the files that a client
+// needs to connect, by file name: the secret key and the certificate of the site's authority.
 func (cfg Config) invite(ctx context.Context, site *bus.Bus, role string) (map[string]string, error) {
 	authority, err := os.ReadFile(filepath.Join(cfg.Data, certificate.AuthorityFile))
 	if err != nil {
