@@ -109,7 +109,8 @@ the NATS server whose process ID is in the --reload file.`,
 	return cmd
 }
 
-// listedUsers reads the site's own users from the file list. They have access regardless of peers and tokens.
+// listedUsers reads the file named by list, which has "USER KEY" lines, and returns those users with their NATS
+// permissions. They are the site's own users, which have access regardless of its peers and tokens.
 func listedUsers(c *cli, site, list string) ([]grants.User, error) {
 	if err := events.CheckName(site); err != nil {
 		return nil, fault.New(fault.Usage, "--site: %w", err)
@@ -202,6 +203,8 @@ current state.`,
 	return cmd
 }
 
+// accessRows prints, for each node, how the restore of a backup has changed the peers, tokens and keys that may use the
+// site, and how to undo each change. If no node has detected a restore, it prints only that.
 func accessRows(t *term.Table, all []api.AccessReport) {
 	if !slices.ContainsFunc(all, func(g api.AccessReport) bool { return g.Restored }) {
 		t.Row("the site is not older than it was")
@@ -230,7 +233,8 @@ type usersUpdater struct {
 	log      *slog.Logger
 }
 
-// run updates the file until ctx ends.
+// run connects to the site, and keeps the file of NATS users up to date until ctx ends. The file holds the site's own
+// users, given in own, and the users of its peers, tokens and invited keys.
 func (u *usersUpdater) run(ctx context.Context, c *cli, own []grants.User) error {
 	u.log = c.Logger(slog.LevelInfo)
 	to, err := c.target()
@@ -267,7 +271,8 @@ func awaitStreams(ctx context.Context, b *bus.Bus, log *slog.Logger, streams ...
 	return nil
 }
 
-// SetUsers implements [usersync.Server].
+// SetUsers implements [usersync.Server]. It writes the users to the file, and makes the NATS server reload its
+// configuration. It does nothing if the file has these users and the server has already been told to reload them.
 func (u *usersUpdater) SetUsers(users []grants.User) error {
 	text := usersFile(u.site, users)
 	have, err := os.ReadFile(u.file)

@@ -32,7 +32,8 @@ type advice struct {
 	elsewhere []string    // the sites that commands with --only-at name
 }
 
-// redirect returns a text with its commands completed. It changes nothing for a command that uses no site.
+// redirect adds flags to the tidemark commands that a message quotes, so that each command reaches the site that it is
+// meant for when the user pastes it. If the running command has used no site, redirect returns the text unchanged.
 func (a *advice) redirect(ctx context.Context, text string) string {
 	if !strings.Contains(text, "tidemark ") {
 		return text
@@ -52,6 +53,7 @@ func (a *advice) redirect(ctx context.Context, text string) string {
 		forThisSite := at == (hints.Place{}) || at.URL == redact.URL(to.URL())
 		if forThisSite || a.sites(ctx, to).here.IsHere(at) {
 			movesRole := command == "failover" || command == "failback"
+			// Only an operator may run these commands. At the site's own host, the local site's key is used instead.
 			if !isOperator(to) && movesRole && a.cli.isLocal(ctx, to) {
 				return a.flagsOf(ctx, a.cli.localTarget())
 			}
@@ -66,7 +68,8 @@ func (a *advice) redirect(ctx context.Context, text string) string {
 	})
 }
 
-// redirectError returns an error of the same code with its commands completed.
+// redirectError returns an error with the same code as err, in whose message the quoted tidemark commands have the
+// flags that reach their sites. If some of those commands must be run at another site, the message also says so.
 func (a *advice) redirectError(ctx context.Context, err error) error {
 	message := a.redirect(ctx, err.Error())
 	if note := a.note(); note != "" {
@@ -78,7 +81,8 @@ func (a *advice) redirectError(ctx context.Context, err error) error {
 	return fault.New(fault.CodeOf(err), "%s", message)
 }
 
-// note says where to run the commands that cannot be run here, or is empty. It covers those since its last call.
+// note returns a sentence that tells the user where to run the suggested commands that cannot be run from this machine.
+// It covers the commands that were suggested since the last call of note, and returns "" if there were none.
 func (a *advice) note() string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -91,7 +95,8 @@ func (a *advice) note() string {
 		"with `tidemark context add NAME --token-file FILE` here, or your ssh login with `tidemark context add NAME --ssh root@HOST`", sites)
 }
 
-// flagsOf returns the flags with which another command reaches this command's site, quoted for a shell.
+// flagsOf returns the flags, quoted for a shell, with which a suggested command reaches the running command's site. The
+// parameter to holds the address and the key to use, and has a name only if it is a stored context.
 func (a *advice) flagsOf(ctx context.Context, to contexts.Context) (flags string) {
 	switch {
 	case to.Name != "":
@@ -113,7 +118,8 @@ func (a *advice) flagsOf(ctx context.Context, to contexts.Context) (flags string
 	return strings.TrimSpace(flags)
 }
 
-// sites looks the sites up once. The caller holds a.mu.
+// sites returns what is known about this site, its peers and the stored contexts. Only the first call looks that up.
+// The caller holds a.mu.
 func (a *advice) sites(ctx context.Context, to contexts.Context) *knownSites {
 	if a.known == nil {
 		a.known = a.cli.lookUpSites(ctx, to)
@@ -121,7 +127,7 @@ func (a *advice) sites(ctx context.Context, to contexts.Context) *knownSites {
 	return a.known
 }
 
-// knownSites is what identifies the site that a command names.
+// knownSites holds what is needed to find the site that a suggested command is meant for, and a way to reach that site.
 type knownSites struct {
 	here   overview.Map // zero if the site did not answer
 	stored []contexts.Context
@@ -130,7 +136,9 @@ type knownSites struct {
 	ownKey bool
 }
 
-// lookUpSites asks the site for its peers, on a connection of its own: the command's may be closed already.
+// lookUpSites collects what is needed to direct suggested commands to other sites: this site's peers, the user's stored
+// contexts, and whether the key in use is for this site alone. It opens a connection of its own, because the connection
+// of the running command may be closed already.
 func (c *cli) lookUpSites(ctx context.Context, to contexts.Context) *knownSites {
 	hasKeyOrCA := to.Creds != "" || to.CA != ""
 	known := &knownSites{ownKey: to.Name != "" && hasKeyOrCA}
@@ -147,8 +155,9 @@ func (c *cli) lookUpSites(ctx context.Context, to contexts.Context) *knownSites 
 	return known
 }
 
-// flagsFor returns the flags with which a quoted command reaches another site, or "" if the command keeps the flags that
-// it has. If the command has to be run at that site, onlyAt names the site.
+// flagsFor returns the flags with which a command that a message suggests reaches the other site at. Empty flags mean
+// that the command keeps the flags that it has. If the command cannot reach that site from this machine, so that the
+// user has to run it there, onlyAt names the site.
 func (k *knownSites) flagsFor(at hints.Place) (flags, onlyAt string) {
 	p, ok := k.here.PeerAt(at)
 	if !ok {

@@ -41,7 +41,8 @@ type repoClient struct {
 	name string
 }
 
-// repoCommand gives cmd the flag --repo, and run as its function. Its context has no deadline.
+// repoCommand adds the flag --repo to cmd, and makes cmd call run with a client for that backup repository. The context
+// that run gets has no deadline.
 func repoCommand(c *cli, cmd *cobra.Command, run func(ctx context.Context, r repoClient, args []string) error) *cobra.Command {
 	name := cmd.Flags().String("repo", "", "`name` of the repository, as in serve --backup-repo")
 	cmd.RunE = c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
@@ -151,7 +152,8 @@ With --wait the command prints the backup, and fails if the job does.`,
 	return cmd
 }
 
-// runRepoJob starts a backup or a restore at the host of a directory, and perhaps waits for its end.
+// runRepoJob starts a backup job or a restore job at the host of a directory, and returns the job. If wait is set, it
+// first waits until the job ends, and fails unless the job has succeeded.
 func runRepoJob[Body any](
 	ctx context.Context, r repoClient, name events.DirectoryName, request api.HostRequest[Body, api.Job], body Body, wait bool,
 ) (api.Job, error) {
@@ -267,7 +269,8 @@ with 1 if there are any. It also passes over a lost segment of a continuous back
 	return cmd
 }
 
-// prepareRestore creates the pool and the directory of a restore, once it is certain that there is something to restore.
+// prepareRestore creates the directory into which a backup is to be restored, and its pool, if they are missing. It
+// first checks that the backup exists and has the requested image, so that a mistaken request creates nothing.
 func (r repoClient) prepareRestore(ctx context.Context, request api.BackupRestoreRequest, name events.DirectoryName) error {
 	if !repo.IsID(request.ID) {
 		return fault.New(fault.NotFound, "there is no backup %.60q: `%s` shows the IDs", request.ID, hints.Command("backup", "list", "--repo", r.name))
@@ -286,8 +289,8 @@ func (r repoClient) prepareRestore(ctx context.Context, request api.BackupRestor
 		}
 	}
 	if fault.CodeOf(err) == fault.Corrupt {
-		// The backup's head is damaged. A list does not record that in the repository, but a verification does. Its result
-		// adds nothing to err.
+		// The backup's head, the object that describes it, is damaged. Listing does not record damage in the repository,
+		// so verify the backup, which does. The result of the verification adds nothing to err.
 		_ = api.RepoVerify.At(r.name).Do(ctx, r.repo(), api.BackupVerifyRequest{IDs: []string{request.ID}})
 	}
 	if err != nil {
@@ -388,6 +391,8 @@ func newBackupPrune(c *cli) *cobra.Command {
 	}, removeBackups)
 }
 
+// removeBackups removes the given backups from the repository, deletes the data that no backup needs any more, and
+// prints the result. Without ids, as for `backup prune`, it only deletes the unneeded data.
 func removeBackups(ctx context.Context, r repoClient, ids []string) error {
 	result, err := api.RepoRemove.At(r.name).Call(ctx, r.repo(), api.BackupRemoveRequest{IDs: ids})
 	if err != nil {

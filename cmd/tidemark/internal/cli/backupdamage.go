@@ -14,9 +14,13 @@ import (
 // advisedMax bounds the backups that one piece of advice deals with. The next verification names the others.
 const advisedMax = 20
 
-// damageAdvice says what to do about damaged backups. all lists every backup of the repository. The first step is a new
-// backup of each directory that has no whole one after the damaged one. Damage that remains after a new backup, such as
-// a lost segment, is not repaired by a further one.
+// damageAdvice returns a text that tells the user what to do about the damaged backups of a repository. The parameter
+// all lists every backup of that repository.
+//
+// If a directory has no intact backup that is as new as its damaged backup, the advice begins with making a new backup.
+// A new backup stores the damaged data again, which may repair the older backups too. Damage that remains after one new
+// backup, such as a lost segment of a continuous backup, is not repaired by more backups. The user then has to put the
+// lost objects back, salvage what is left, or remove the backups.
 func damageAdvice(repository string, damaged []api.DamagedBackup, all []api.Backup) string {
 	ids := lists.Map(damaged[:min(len(damaged), advisedMax)], func(d api.DamagedBackup) string { return d.ID })
 	var creates []string

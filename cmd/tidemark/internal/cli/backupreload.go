@@ -53,8 +53,9 @@ A node also looks on SIGHUP, and when it is asked for a name that it does not kn
 	}
 }
 
-// backupRepos returns the values that --backup-repo would have after a restart. A flag or a variable overrides the
-// configuration file, which is read again. After an error it still returns the values that it knows.
+// backupRepos returns the values that the setting --backup-repo of `serve` would have after a restart. It reads the
+// configuration file again, but a flag or an environment variable overrides the file. Together with an error, it still
+// returns the values from the flag or the variable. It is an error if the file has a value that they override.
 func (s *settings) backupRepos() ([]string, error) {
 	const key = "backup-repo"
 	var fixed []string // from the flag or the environment

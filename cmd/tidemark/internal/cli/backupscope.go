@@ -40,6 +40,9 @@ type scopeRestore struct {
 	at string
 }
 
+// addTo adds --at and its related flags to the command `backup restore`. With --at the command restores many
+// directories as of a time, and without it one backup by its ID. addTo therefore also replaces the check of the
+// arguments with a check that accepts either form, and rejects a mix of the two.
 func (s *scopeRestore) addTo(cmd *cobra.Command) {
 	f := cmd.Flags()
 	byID := cmd.Args
@@ -65,7 +68,8 @@ func (s *scopeRestore) addTo(cmd *cobra.Command) {
 	}
 }
 
-// parse sets the options from --at and from the arguments SCOPE [NEWPOOL].
+// parse sets the options of the restore from --at and from the arguments SCOPE [NEWPOOL]. SCOPE is the pool, the tree
+// or the directory to restore. NEWPOOL is the pool to restore into, by default the pool of SCOPE.
 func (s *scopeRestore) parse(args []string) (err error) {
 	if s.Until, err = flagvalue.ParseBackupMoment(s.at); err != nil {
 		return fmt.Errorf("--at %.80q: %w", s.at, err)
@@ -88,7 +92,9 @@ func (s *scopeRestore) parse(args []string) (err error) {
 	return err
 }
 
-// run plans and starts the restores, and shows their states. With wait it first waits for them to end.
+// run carries out `backup restore --at`: it chooses a backup for each selected directory, starts the restores, and
+// shows their states. If wait is set, it waits for the restores to end before it shows them. A dry run starts nothing,
+// and checks instead whether the site could carry the restores out.
 func (s *scopeRestore) run(ctx context.Context, r repoClient, bandwidth uint64, wait bool) error {
 	c := r.cli
 	s.Repo = r.name
@@ -156,7 +162,8 @@ func checkRestoreFits(ctx context.Context, r repoClient, planned []*admin.Direct
 	return checkNodesHaveRoom(disks)
 }
 
-// checkNodesHaveRoom fails if full disks leave a cluster too few nodes for a new journal.
+// checkNodesHaveRoom fails if full disks leave a cluster too few nodes for a new journal. disks holds the disk of each
+// node, by the node's name.
 func checkNodesHaveRoom(disks map[string]api.Disk) error {
 	const copies = 3 // the fewest of a replicated journal
 	hasRoom := func(node string) bool { return disks[node].FreeBytes > disks[node].ReserveBytes }
@@ -187,8 +194,9 @@ func checkRoom(planned []*admin.DirectoryRestore, disks map[string]api.Disk) err
 // notedAgeMin is the age from which the row of a restore says how old its backup is.
 const notedAgeMin = 10 * time.Minute
 
-// restoreNotes returns the notes of a backup, with its age if it is old. The age matters because no backup records that
-// its directory was removed later.
+// restoreNotes returns the NOTES cell for a backup that is being restored, and adds the backup's age if the backup is
+// old. The age matters because no backup records that its directory was removed later. An old backup may therefore
+// bring back a directory that was removed on purpose.
 func restoreNotes(b api.Backup) string {
 	notes := backupNotes(b)
 	if age := time.Since(b.Time.Time()); age >= notedAgeMin {
@@ -197,6 +205,8 @@ func restoreNotes(b api.Backup) string {
 	return notes
 }
 
+// restoreRows prints the table of `backup restore --at`: a row for each directory that is restored or left out, then
+// the errors of the failed restores, and then the commands that create the directories' schedules again.
 func restoreRows(t *term.Table, r *admin.Restore) {
 	t.Row("DIRECTORY", "STATE", "BACKUP", "TIME", "DATA", "SITE", "NOTES")
 	for _, d := range r.Directories {

@@ -39,6 +39,8 @@ func backupRows(t *term.Table, states bool, backups ...api.Backup) {
 	}
 }
 
+// backupNotes returns the NOTES cell of a backup in a table. A continuous backup consists of a base, which covers all
+// data, and of moments, which are later points in time that can be restored. Both have the base's ID in b.Base.
 func backupNotes(b api.Backup) string {
 	var notes []string
 	if b.Damage != "" {
@@ -78,7 +80,8 @@ func warnOfOmitted(c *cli, b api.Backup) {
 	}
 }
 
-// lostRows lists what a salvage has left as zeroes.
+// lostRows lists the byte ranges that `backup restore --salvage` could not read from a damaged backup, and has left as
+// zeroes. b.Lost may list only some of the ranges, so a last line gives the size of the rest.
 func lostRows(t *term.Table, b api.Backup) {
 	t.Row("IMAGE", "OFFSET", "LOST BYTES")
 	rest := b.LostBytes

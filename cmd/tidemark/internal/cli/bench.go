@@ -86,6 +86,8 @@ runs of the command, compare these ratios and not the absolute figures.`
 	return cmd
 }
 
+// newMeasurement returns a subcommand of `bench` that runs measure and prints its results. short is the command's
+// one-line help, and depth is the default number of writes in flight.
 func (c *cli) newMeasurement(name, short string, depth int, measure measurement) *cobra.Command {
 	cfg := benchConfig{block: 4 << 10, size: 1 << 30}
 	cmd := &cobra.Command{Use: name, Short: short, Args: takes(0, 0)}
@@ -239,8 +241,8 @@ func (c *cli) newCompare() *cobra.Command {
 	return cmd
 }
 
-// untilHangUp keeps a closed terminal or pipe from killing the process before it has cleaned up. SIGHUP cancels
-// the context, and SIGPIPE is discarded.
+// untilHangUp keeps a closed terminal or pipe from killing the process before the process has cleaned up. SIGHUP
+// cancels the returned context, and SIGPIPE is discarded. The returned function ends this handling of the signals.
 func untilHangUp(ctx context.Context) (context.Context, func()) {
 	stop := func() {}
 	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores the signal
@@ -254,7 +256,8 @@ func untilHangUp(ctx context.Context) (context.Context, func()) {
 	}
 }
 
-// plan validates the flags, and returns the measurement plan and the Tidemark servers to run.
+// plan validates the flags of `bench compare`, and returns what to measure. products describes the Tidemark servers to
+// run, each of which is a column of the result: one with the default flags, and one more for each --with.
 func (cfg compareConfig) plan() (plan compare.Plan, products []demo.Column, err error) {
 	if cfg.duration < compareDurationMin {
 		return plan, nil, fault.New(fault.Usage, "--duration is at least %s", compareDurationMin)
@@ -280,7 +283,8 @@ func (cfg compareConfig) plan() (plan compare.Plan, products []demo.Column, err 
 	return plan, products, nil
 }
 
-// addBuilds adds a column for each --build.
+// addBuilds appends to products, the Tidemark servers that `bench compare` measures, one server for each executable
+// that --build names. Each server is a column of the result.
 func (cfg compareConfig) addBuilds(ctx context.Context, timeout time.Duration, products []demo.Column) ([]demo.Column, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -186,8 +186,8 @@ func (c *cli) register(flags *pflag.FlagSet) {
 	flags.Lookup("nats-url").DefValue = redact.URL(c.natsURL) // the help shows it
 }
 
-// execute runs the command that args name. It checks for a misspelt command first: cobra would report that command's
-// flags as unknown instead, or print the group's help and succeed.
+// execute runs the command that args name. It checks for a misspelt subcommand itself, before cobra runs. Cobra would
+// instead report the flags of the misspelt command as unknown, or print the help of the parent command and succeed.
 func (c *cli) execute(ctx context.Context, root *cobra.Command, args []string) error {
 	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) {
 		c.addCompletion(root)
@@ -232,11 +232,14 @@ func group(use, short string, commands ...*cobra.Command) *cobra.Command {
 // isGroup reports whether a command only holds others, and takes no arguments of its own.
 func isGroup(cmd *cobra.Command) bool { return cmd.HasSubCommands() && cmd.Use == cmd.Name() }
 
-// action returns a cobra run function that validates the shared flags and then calls f.
+// action returns a cobra run function that validates the flags that all commands share, and then calls f. If NATS
+// denies the command a permission, the command fails at once: see [cli.runUntilDenied].
 func (c *cli) action(f func(ctx context.Context, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		c.started = true
-		if c.member != nil { // the command for the tree has checked the flags, and watches for denials
+		// If this run is for one directory of a tree, the command for the whole tree has already checked the flags, and
+		// watches for denied permissions.
+		if c.member != nil {
 			return f(cmd.Context(), args)
 		}
 		if err := c.checkFlags(); err != nil {
@@ -246,7 +249,8 @@ func (c *cli) action(f func(ctx context.Context, args []string) error) func(*cob
 	}
 }
 
-// checkFlags validates the shared flags, and reads --nats-url @FILE.
+// checkFlags validates the flags that all commands share. If --nats-url has the form @FILE, checkFlags replaces it with
+// the URL in that file.
 func (c *cli) checkFlags() (err error) {
 	switch {
 	case c.Format != term.FormatTable && c.Format != term.FormatJSON:
@@ -285,7 +289,8 @@ func (c *cli) request(f siteFunc) func(*cobra.Command, []string) error {
 	})
 }
 
-// named parses a command's first argument for f, which also gets all the arguments as they were given.
+// named adapts f to a command whose first argument is a name, such as that of an image. The returned function parses
+// that argument with parse, and calls f with the parsed name and with all arguments, including the first.
 func named[Name any](parse func(string) (Name, error), f func(context.Context, *admin.Client, Name, []string) error) siteFunc {
 	return func(ctx context.Context, s *admin.Client, args []string) error {
 		name, err := parse(args[0])
@@ -296,7 +301,8 @@ func named[Name any](parse func(string) (Name, error), f func(context.Context, *
 	}
 }
 
-// takes returns a validator that requires least to most arguments. Its error shows the command's usage line.
+// takes returns a validator that requires a number of arguments from least to most, inclusive. The validator's error
+// shows the command's usage line, or points out a size that was typed as two words, such as "1 GiB".
 func takes(least, most int) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) < least || len(args) > most {
@@ -311,7 +317,9 @@ func takes(least, most int) cobra.PositionalArgs {
 	}
 }
 
-// clientConfig returns how the command reaches its site. Only a command that calls it depends on the stored contexts.
+// clientConfig returns the configuration of a client for the command's site. If the site cannot be chosen, for example
+// because a stored context is damaged, the configuration carries that error. The stored contexts are read only on
+// demand, so a command that uses no site does not depend on them.
 func (c *cli) clientConfig() admin.Config {
 	to, err := c.target()
 	cfg := c.configOf(to)
@@ -321,6 +329,8 @@ func (c *cli) clientConfig() admin.Config {
 	return cfg
 }
 
+// configOf returns the configuration of a client that reaches a site with the given address and key. If the context has
+// an ssh login in place of a key, the client has its signatures made at that login's host.
 func (c *cli) configOf(to contexts.Context) admin.Config {
 	cfg := admin.Config{
 		URL: to.URL(), Creds: to.Creds, CA: to.CA, Context: to.Name,
@@ -334,7 +344,8 @@ func (c *cli) configOf(to contexts.Context) admin.Config {
 
 func (c *cli) clientOf(to contexts.Context) *admin.Client { return admin.New(c.configOf(to)) }
 
-// client returns a client for the command's site. The commands for the directories of a tree borrow the tree's client.
+// client returns a client for the command's site, which the caller must close. A command line that names a tree of
+// directories runs once for each directory, and all those runs share one connection.
 func (c *cli) client() *admin.Client {
 	if c.member != nil {
 		return c.member.run.site.Borrow()
@@ -373,10 +384,11 @@ func hasJSONFlag(args []string) bool {
 	return false
 }
 
-// runUntilDenied runs a command so that a NATS permission error surfaces at once, and not as a timeout.
+// runUntilDenied runs a command, and makes it fail at once if NATS denies it a permission. NATS reports a denial only
+// to the connection's error handler, so the command would otherwise wait for a reply until it timed out.
 //
 // A denied API request fails only that request, because commands like status can do without some answers. Any other
-// denial cancels the whole command, because the JetStream client cannot fail a single request.
+// denial cancels the whole command, because the JetStream client offers no way to fail a single request.
 func (c *cli) runUntilDenied(ctx context.Context, command func(context.Context) error) error {
 	var denials rpc.Denials
 	ctx, cancel := context.WithCancelCause(denials.Watch(ctx))

@@ -33,7 +33,9 @@ func newClient(c *cli) *cobra.Command {
 
 type clientsFunc func(ctx context.Context, s *admin.Client, name events.DirectoryName, which string) error
 
-// requestClients is [cli.request] for a command whose arguments are POOL/DIR [CLIENT].
+// requestClients returns the run function of a command whose arguments are POOL/DIR [CLIENT]. That function calls f
+// with the parsed directory and with CLIENT, which is "" if it was left out. The deadline is --timeout, as in
+// [cli.request].
 func requestClients(c *cli, f clientsFunc) func(*cobra.Command, []string) error {
 	return c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 		name, err := admin.ParseDirectory(args[0])
@@ -80,6 +82,8 @@ it since.`,
 	}
 }
 
+// clientRows prints the table of `client list`, with a row for each gateway or program that the directory knows. The
+// column OPEN also shows the images from which a client was evicted, unless the client is evicted altogether.
 func clientRows(t *term.Table, all []api.KnownClient) {
 	t.Row("ID", "NAME", "STATE", "AWAY", "COMMITTED", "GAP", "OPEN", "REFUSED", "REASON")
 	for _, k := range all {
@@ -175,7 +179,8 @@ writer gets errors for its writes, and for reads of data that has changed.`,
 	}
 }
 
-// dismissClients implements evict and clear. It prints the verb done for each affected client, and then
+// dismissClients returns the work of `client evict` or `client clear`, which sends request to the directory's host. For
+// each affected client it prints the client's name after done, which is "evicted" or "cleared". It then prints
 // consequenceText, or noneText if no client was affected.
 func dismissClients(
 	c *cli, request api.HostRequest[api.ClientRequest, []api.KnownClient], done, noneText, consequenceText string,

@@ -72,6 +72,7 @@ images.
 	return cmd
 }
 
+// cloneImage creates the image newName from a snapshot, in the snapshot's own directory, and prints the new image.
 func cloneImage(ctx context.Context, c *cli, s *admin.Client, snapshot, newName string) error {
 	name, err := admin.ParseSnapshot(snapshot)
 	if err != nil {
@@ -89,7 +90,8 @@ func cloneImage(ctx context.Context, c *cli, s *admin.Client, snapshot, newName 
 	return c.Show(image, func(t *term.Table) { imageRows(t, image) })
 }
 
-// cloneDirectory creates a directory from a point in time of another, and waits until it accepts writes.
+// cloneDirectory creates the directory to, with the content that the directory from had at the given point in time. It
+// waits until the new directory accepts writes, and prints it. If the build fails, it removes the new directory again.
 func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.PointInTime) error {
 	if strings.Contains(from, "@") {
 		return fault.New(fault.Usage, "%q names a snapshot, and --at is for a directory: leave out one of the two", from)
@@ -116,7 +118,9 @@ func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.PointIn
 		return abandonClone(ctx, c, s, d)
 	}
 
-	if d.ClonedFrom.Vault != 0 { // a retained point need not be the last change before the time
+	// A vault retains only some points in time, so the clone may lack changes from before the requested time. Clearing
+	// the time keeps the message from calling the chosen point the last change before that time.
+	if d.ClonedFrom.Vault != 0 {
 		at.Time = 0
 	}
 	chosen := api.ResolvedPoint{Time: d.ClonedFrom.Time, Position: d.ClonedFrom.Position}
@@ -124,7 +128,9 @@ func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.PointIn
 	return c.Show(d, func(t *term.Table) { directoryRows(t, d) })
 }
 
-// createClone resolves at in the history of source, and requests the clone from policy. It does not wait for it.
+// createClone asks the policy service to create the directory name as a clone of source at the given point in time. It
+// looks that point up in the history of source, or in a vault that retains the past of source. It returns the new
+// directory without waiting until the directory is built.
 func createClone(
 	ctx context.Context, c *cli, s *admin.Client, source, name events.DirectoryName, at api.PointInTime,
 ) (api.Directory, error) {
@@ -135,17 +141,19 @@ func createClone(
 		return d, err
 	}
 
+	// If source is a replica, it may not have received all changes up to the requested time yet.
 	notReceived := s.AwaitReceived(ctx, d, at.Time, c.timeout/4)
 	found, vault, err := findMoment(ctx, c, s, d, at)
 	if err != nil {
 		return d, err
 	}
 	fromHistory := vault.Number == 0
-	if notReceived != nil && fromHistory { // a point that a vault has retained need not be the last change before the time
+	// Missing changes do not matter for a vault, whose points need not be the last change before the time anyway.
+	if notReceived != nil && fromHistory {
 		return d, notReceived
 	}
 
-	// A host answers before policy has recorded its node.
+	// The host of source can answer before policy has recorded the node that it runs at. Wait for that record.
 	for d.Node == "" && fromHistory && wait.Sleep(ctx, admin.RetryDelay) {
 		if d, err = s.Resolve(ctx, source); err != nil {
 			return d, err
@@ -162,8 +170,9 @@ func createClone(
 	}
 }
 
-// awaitClone waits until a clone is built or an attempt has failed. If the clone is removed meanwhile, it returns a
-// directory without an ID. --timeout bounds the time during which no node works on the clone.
+// awaitClone polls the new directory d until the clone is built or an attempt to build it has failed, and returns the
+// directory's latest record. If the clone is removed meanwhile, the returned directory has no ID. --timeout bounds the
+// time during which no node works on the clone, and not the total time.
 func awaitClone(ctx context.Context, c *cli, s *admin.Client, d api.Directory) (api.Directory, error) {
 	bar := c.Progress()
 	defer bar.End()
@@ -196,8 +205,8 @@ func awaitClone(ctx context.Context, c *cli, s *admin.Client, d api.Directory) (
 	return d, nil
 }
 
-// abandonClone removes a clone that could not be built, and returns the cause as an error. If d has no ID, the clone is
-// already gone.
+// abandonClone removes the directory d, a clone that could not be built, and returns an error that says why the build
+// failed. If d has no ID, the clone has been removed already.
 func abandonClone(ctx context.Context, c *cli, s *admin.Client, d api.Directory) error {
 	if d.ID == "" {
 		return fmt.Errorf("%s was removed while it was built", d.Name)
@@ -318,7 +327,9 @@ func (o commitOptions) check() error {
 	return nil
 }
 
-// run starts the commit job, and shows it. With --pivot or --keep-overlay it waits until the job is ready, and ends it.
+// run starts the job of `commit`, which merges layers of an image or a clone into its parent, and prints the job. With
+// --pivot or --keep-overlay, run waits until the clone and its parent have the same content, and then ends the job.
+// After --pivot the clone replaces its parent, and after --keep-overlay both images stay.
 func (o commitOptions) run(ctx context.Context, c *cli, image string) error {
 	name, err := admin.ParseImage(image)
 	if err != nil {

@@ -36,6 +36,9 @@ func inTwoDirectories(snapshot, image string) (from, to events.ImageName, ok boo
 	return from, to, fromErr == nil && toErr == nil && from.DirectoryName != to.DirectoryName
 }
 
+// run creates the image to from the snapshot from, which is in another directory, and prints the new image. If the
+// target directory exists, a job copies the data, and without --wait run prints that job instead of waiting for the
+// image. If the target directory is new, run waits until it is built.
 func (o *cloneElsewhere) run(ctx context.Context, c *cli, from, to events.ImageName) error {
 	s := c.client()
 	defer s.Close()
@@ -56,7 +59,8 @@ func (o *cloneElsewhere) run(ctx context.Context, c *cli, from, to events.ImageN
 	return c.Show(*cloned.Image, func(t *term.Table) { imageRows(t, *cloned.Image) })
 }
 
-// requestClone sends the request to policy, and repeats it while a directory is not ready.
+// requestClone asks the policy service to clone a snapshot into another directory. It repeats the request, for up to
+// --timeout, while one of the directories is not ready.
 func requestClone(ctx context.Context, c *cli, s *admin.Client, r api.CloneImageRequest) (api.ClonedImage, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
@@ -76,7 +80,9 @@ func requestClone(ctx context.Context, c *cli, s *admin.Client, r api.CloneImage
 	return cloned, nil
 }
 
-// awaitClonedImage waits for the job that copies an image, or for the new directory that has it.
+// awaitClonedImage waits until an image that is being cloned from another directory exists, and returns the image.
+// cloned is the reply to the request for the clone. If the reply has a job, that job copies the image into an existing
+// directory. Otherwise a new directory is being built with the image in it.
 func awaitClonedImage(
 	ctx context.Context, c *cli, s *admin.Client, cloned api.ClonedImage, name events.ImageName,
 ) (image api.Image, err error) {

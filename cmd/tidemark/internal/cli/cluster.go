@@ -161,6 +161,9 @@ func undeliveredText(l api.SoftLog) string {
 	return strings.TrimSuffix(text+"; "+term.OneLine(l.Error), "; ")
 }
 
+// clusterRows prints the output of `cluster status`: the directory's numbers of copies and what its masters agree on,
+// and then a row for each copy. The focus is the first master that is exactly at the highest position that a majority
+// of the masters has reached.
 func clusterRows(t *term.Table, c api.Cluster) {
 	t.Row("directory:", c.Directory)
 	t.Row("masters:", fmt.Sprintf("%d, with a quorum of %d", c.Masters, c.Quorum))
@@ -254,6 +257,9 @@ type resolution struct {
 	Flags          []quorum.Flag `json:"flags"`
 }
 
+// resolutionOf converts the result of the quorum rule to the output of `cluster resolve`. The focus is the first master
+// that is exactly at the position that the quorum agrees on. Without a focus, the output has no position. A position
+// with tag 0 was given as a plain number, and is shown as a number.
 func resolutionOf(r quorum.Resolution) resolution {
 	out := resolution{
 		Outcome: r.Outcome, Quorum: r.Quorum, Focus: shownFocus(r.Focus), SoftFocus: shownFocus(r.SoftFocus),
@@ -270,7 +276,8 @@ func resolutionOf(r quorum.Resolution) resolution {
 	return out
 }
 
-// shownFocus returns a focus as `cluster resolve` shows it: the index of its node, nil for none, or "conflict".
+// shownFocus returns a focus, the copy that the quorum rule has chosen, as `cluster resolve` shows it. That is the
+// index of the copy's node, or nil if no copy was chosen, or "conflict".
 func shownFocus(index int) any {
 	switch index {
 	case quorum.NoFocus:
@@ -377,7 +384,9 @@ type nodeRemoval struct {
 	warning  string // that of the last [api.Retiring]
 }
 
-// run moves the node's directories to other nodes, and then the streams of its NATS server, if it has one.
+// run takes a node out of the site, for `cluster remove`. It moves the node's directories to other nodes. If the node
+// runs a NATS server of the site's cluster, run then moves that server's streams and removes the server. With force, it
+// goes on even if directories are left with too few copies.
 func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 	if _, err := r.site.Connect(); err != nil {
 		return err
@@ -421,8 +430,11 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 	return r.removeServer(ctx)
 }
 
-// check returns the reason for which the removal of the node's NATS server would be refused. A busy node can miss a roll
-// call, so a refusal for too few nodes counts only if it comes twice. Waiting longer would delay a refusal that is right.
+// check returns the error with which the site would refuse to remove the node's NATS server, or nil. It changes
+// nothing.
+//
+// The site refuses if too few other nodes answer. A running node can be too busy to answer in time, so check asks a
+// second time before it reports that refusal. It does not ask more often, because that would delay a justified refusal.
 func (r *nodeRemoval) check(ctx context.Context) error {
 	once := func() error {
 		return pollRemoval(ctx, r, api.ServerRemove, api.ServerRemoval{Node: r.node, Check: true}, func(api.Removing) string { return "" })
@@ -433,8 +445,9 @@ func (r *nodeRemoval) check(ctx context.Context) error {
 	return once()
 }
 
-// removeServer moves the streams away from the node's NATS server. Another node that is busy copying them can miss a
-// roll call, and so count as down for a moment. That refusal ends the removal only if it lasts.
+// removeServer moves the streams away from the node's NATS server, and waits until the server is removed. Another node
+// can be so busy copying the streams that it does not answer in time, and counts as down for a moment. The site then
+// refuses with fault.Busy, so that error ends the removal only if it lasts for --timeout.
 func (r *nodeRemoval) removeServer(ctx context.Context) error {
 	describeRemaining := func(left api.Removing) string {
 		if left.Done {
@@ -446,8 +459,11 @@ func (r *nodeRemoval) removeServer(ctx context.Context) error {
 	return pollRemoval(ctx, r, api.ServerRemove, api.ServerRemoval{Node: r.node}, describeRemaining, fault.Busy)
 }
 
-// pollRemoval repeats a request until describeRemaining returns "" for the reply, and prints each new description. It
-// tolerates errors from elections and from the departing server for up to --timeout, and also the codes in tolerated.
+// pollRemoval repeats a request of a node's removal until no work remains. describeRemaining turns each reply into a
+// line of progress, which is printed if it has changed, or into "" when no work remains.
+//
+// Elections and the departing NATS server cause temporary errors. pollRemoval retries after those errors, and after
+// errors with a code in tolerated, until --timeout has passed since the last successful reply.
 func pollRemoval[Body, Reply any](
 	ctx context.Context, r *nodeRemoval, request api.Request[Body, Reply], body Body,
 	describeRemaining func(Reply) string, tolerated ...fault.Code,
@@ -522,7 +538,9 @@ nodes. To grow again, start two empty nodes with new names, and restart this nod
 	return cmd
 }
 
-// rescue plans a rescue, prints the plan, and executes it if yes is set or the user confirms.
+// rescue turns the data folder of a stopped node into a site of one node, for a cluster that has lost most of its nodes
+// for good. It plans the change, prints the plan, and executes it if yes is set or the user confirms. If the folder has
+// been rescued already, it only says so.
 func (c *cli) rescue(ctx context.Context, cfg natsd.Config, data string, yes bool) error {
 	if err := natsd.Settle(cfg); err != nil {
 		return err
@@ -561,6 +579,8 @@ func (c *cli) rescue(ctx context.Context, cfg natsd.Config, data string, yes boo
 	return err
 }
 
+// rescueRows prints the plan of `cluster rescue`, which turns one surviving node into a site of its own: the nodes that
+// are given up, how far each directory can be recovered, and what is lost.
 func rescueRows(t *term.Table, plan *streamrepair.Rescue) {
 	lost := cmp.Or(strings.Join(plan.LostNodes, ", "), "all other nodes, whose names this folder does not know")
 	t.Line(fmt.Sprintf("Site %s goes on with node %s alone. Removed for good: %s.", plan.Site, plan.Node, lost))

@@ -19,8 +19,8 @@ import (
 	"tidemark/internal/transfer/diskfile"
 )
 
-// addCompletion prepares the commands for a shell's completion request. The placeholder in the help text determines the
-// candidates for an argument or a flag.
+// addCompletion gives the arguments and flags of all commands their functions for shell completion. The candidates for
+// a value depend on its placeholder, the word that stands for the value in the help text, such as POOL/DIR or FILE.
 func (c *cli) addCompletion(root *cobra.Command) {
 	eachCommand(root, func(cmd *cobra.Command) {
 		if cmd.ValidArgsFunction == nil && !isGroup(cmd) {
@@ -78,7 +78,9 @@ func flagWords(flag string) []string {
 	}[flag]
 }
 
-// complete returns the candidates for a placeholder. It prints no errors: they would garble the prompt.
+// complete returns the shell's candidates for the word that the user has begun as typed. kind is the placeholder that
+// stands for the word in the help text, such as POOL/DIR or FILE, and args are the arguments before the word. complete
+// prints no errors, because they would garble the prompt.
 func (c *cli) complete(cmd *cobra.Command, kind string, args []string, typed string) ([]string, cobra.ShellCompDirective) {
 	switch {
 	case strings.Contains(kind, "FILE"), kind == "LIST", kind == "file":
@@ -121,7 +123,9 @@ func (c *cli) complete(cmd *cobra.Command, kind string, args []string, typed str
 	}
 }
 
-// matching returns the names that begin with the typed text or, if isList, with the text after its last comma.
+// matching returns, for shell completion, the sorted names that begin with the typed text. If isList is set, the text
+// is a list with commas, and only its last item is completed. If a match ends in / or @, the user has more to type, so
+// the directive tells the shell to add no space.
 func matching(names []string, typed string, isList bool) ([]string, cobra.ShellCompDirective) {
 	head := ""
 	if isList {
@@ -150,7 +154,8 @@ type nameSearch struct {
 	typed   string
 }
 
-// names returns the candidates for kind, which is a placeholder from a usage line or a flag's help.
+// names asks the site for the names with which the shell may complete a word. kind is the placeholder that stands for
+// the word in a usage line or in a flag's help, such as PEER or POOL/DIR.
 func (n nameSearch) names(ctx context.Context, kind string) []string {
 	switch kind {
 	case "PEER", "site,…":
@@ -199,7 +204,8 @@ func (n nameSearch) pools(ctx context.Context, suffix string) []string {
 	return lists.Map(pools, func(p api.Pool) string { return p.Pool + suffix })
 }
 
-// peers returns the peers of the pool in the first argument, or of all pools if there is none yet.
+// peers returns the site names of the peers of the pool that the command's first argument names. If no argument has
+// been typed yet, it returns the peers of all pools.
 func (n nameSearch) peers(ctx context.Context) []string {
 	var names []string
 	for _, pool := range n.pools(ctx, "") {
@@ -244,7 +250,9 @@ func (n nameSearch) layers(ctx context.Context) []string {
 	return lists.Map(snapshots, func(s api.Snapshot) string { return s.Snapshot })
 }
 
-// available returns the directories of peers that this site does not follow yet.
+// available returns the candidates for completing the argument of `mirror add`: the peers' directories that this site
+// does not follow yet, and their trees (POOL/TREE/...). Until the user has typed a pool and a slash, it returns the
+// pools.
 func (n nameSearch) available(ctx context.Context) []string {
 	pool, _, ok := strings.Cut(n.typed, "/")
 	if !ok {
@@ -256,8 +264,9 @@ func (n nameSearch) available(ctx context.Context) []string {
 	return append(names, treesOf(names, n.typed)...)
 }
 
-// treesOf returns the trees that have several of the directories. A tree with only one would keep the shell from
-// completing that one's name, so it is returned only once a dot is typed.
+// treesOf returns, for shell completion, the patterns such as POOL/TREE/... that cover several of the directories. A
+// pattern that covers only one directory would be a second candidate, and keep the shell from completing that
+// directory's name. Such a pattern is therefore returned only once the user has typed its first dot.
 func treesOf(directories []string, typed string) (trees []string) {
 	members := map[string]int{}
 	for _, name := range directories {
@@ -276,8 +285,9 @@ func treesOf(directories []string, typed string) (trees []string) {
 	return trees
 }
 
-// paths returns directories or their contents, as the placeholder kind requires. For a name that is to be created it
-// returns the possible prefixes.
+// paths returns the directories among dirs, or their images or snapshots, with which the shell may complete the typed
+// word. kind is the word's placeholder in the usage line, such as POOL/DIR/IMAGE, and decides which of them are
+// returned. If the command creates the name, paths returns the pools and directories with which the new name may begin.
 func (n nameSearch) paths(ctx context.Context, kind string, dirs []api.Directory) []string {
 	name := func(d api.Directory) string { return d.Name }
 	withSlash := func(d api.Directory) string { return strings.TrimSuffix(d.Name, "/") + "/" }
@@ -303,7 +313,9 @@ func (n nameSearch) paths(ctx context.Context, kind string, dirs []api.Directory
 	return append(names, n.contents(ctx, kind, dirs)...)
 }
 
-// contents returns the images, removed images or snapshots of directories.
+// contents asks the hosts of dirs for the names of their images, removed images or snapshots, for shell completion. The
+// command and kind, the word's placeholder in the usage line, decide which names are needed. If kind allows a whole
+// directory in place of an image, the names of the directories are included.
 func (n nameSearch) contents(ctx context.Context, kind string, dirs []api.Directory) []string {
 	var names []string
 	wholeDirectory := strings.Contains(kind, "[/IMAGE]")
@@ -338,7 +350,8 @@ func (n nameSearch) contents(ctx context.Context, kind string, dirs []api.Direct
 	return names
 }
 
-// marks returns the marks of the directory in the first argument.
+// marks returns the names of the points in time that `tidemark mark` has named in the directory that is the command's
+// first argument.
 func (n nameSearch) marks(ctx context.Context) []string {
 	name, err := admin.ParseDirectory(n.args[0])
 	if err != nil {

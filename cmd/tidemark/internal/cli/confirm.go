@@ -30,8 +30,9 @@ func (c *cli) agreed() bool {
 // asks reports whether [cli.confirm] would ask. Scripts are never asked.
 func (c *cli) asks() bool { return !c.agreed() && c.Interactive() }
 
-// confirm prints what would be lost, asks, and returns an error unless the answer is yes. It does nothing unless
-// [cli.asks]. A person may think for long, so ctx must not have the deadline of --timeout.
+// confirm prints losses, the lines that say what the command would destroy, and asks the question. It returns an error
+// unless the answer is yes. In a script, or with --yes or TIDEMARK_YES, it returns nil without asking. A person may
+// think for a long time, so ctx must not have the deadline of --timeout.
 func (c *cli) confirm(ctx context.Context, question string, losses ...string) error {
 	if !c.asks() || c.Ask(ctx, question, losses...) {
 		return nil

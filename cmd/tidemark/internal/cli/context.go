@@ -53,6 +53,8 @@ type shownContext struct {
 	Error    string   `json:"error,omitempty"` // why it cannot be used
 }
 
+// showContext loads a stored context, and returns it without its secrets, for printing. If the context cannot be
+// loaded, the result has the reason in its field Error.
 func showContext(store contexts.Store, name string) shownContext {
 	selected, _ := store.Selected() // `context list` reports that error
 	one, err := store.Load(name)
@@ -124,7 +126,9 @@ they name others.`,
 	return cmd
 }
 
-// refreshExport exports a context again if it was exported before, because the inbox prefix depends on the key.
+// refreshExport updates the copy of a context that `context export --nats` has written for the nats command, if there
+// is such a copy. The copy holds the inbox prefix, at which replies arrive. That prefix depends on the key, so it is
+// out of date once the context has been replaced.
 func refreshExport(store contexts.Store, name string) error {
 	if !store.IsExported(name) {
 		return nil
@@ -139,7 +143,8 @@ func refreshExport(store contexts.Store, name string) error {
 	return err
 }
 
-// draftContext returns the context that a token, an ssh login or the connection flags describe.
+// draftContext returns the context (a site's addresses and a key) that `context add` is to store. It takes them from
+// the ssh login if one is given, else from the token in tokenFile, and else from --nats-url, --creds and --nats-ca.
 func (c *cli) draftContext(ctx context.Context, name, tokenFile, login string) (contexts.Draft, error) {
 	switch {
 	case login != "":
@@ -167,9 +172,10 @@ func (c *cli) draftContext(ctx context.Context, name, tokenFile, login string) (
 	}, nil
 }
 
-// draftFromFlags returns the context that --nats-url, --creds and --nats-ca describe. It ignores the flags' variables,
-// which may hold the key of another site. A site that does not answer is stored without its identity, so that a machine
-// can be prepared first.
+// draftFromFlags returns the context (a site's addresses and a key) that --nats-url, --creds and --nats-ca describe. It
+// ignores the environment variables of those flags, because they may hold the key of another site. It asks the site for
+// its name and UUID. If the site does not answer, the context lacks them and the command only warns, so that a machine
+// can be prepared before the site is reachable.
 func (c *cli) draftFromFlags(ctx context.Context, name string) (d contexts.Draft, err error) {
 	if err := admin.CheckURL(c.natsURL); err != nil {
 		return d, err
@@ -331,7 +337,9 @@ the export is called tidemark.`,
 	return cmd
 }
 
-// exportedContext returns the context that args name, or else what a command would use.
+// exportedContext returns the context (a site's addresses and a key) that `context export` writes for the nats command.
+// That is the stored context that args name. Without args, it is the address and key that any other command would use,
+// under the name "tidemark" unless they come from a stored context.
 func (c *cli) exportedContext(ctx context.Context, args []string) (d contexts.Draft, err error) {
 	if len(args) > 0 {
 		d.Context, err = contexts.Load(args[0])

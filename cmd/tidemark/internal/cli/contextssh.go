@@ -15,7 +15,9 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// newAccessSign is the far end of a context with an ssh login. It ignores the contexts of the user there.
+// newAccessSign returns the hidden command `access sign`. A context with an ssh login stores no key. Instead, each
+// command runs `access sign` at the site's host through ssh, and has its NATS logins signed there with the site's key.
+// `access sign` ignores the contexts that are stored at that host.
 func newAccessSign(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "sign", Short: "Sign the logins of a context that reaches this host by ssh", Hidden: true, Args: takes(0, 0),
@@ -38,7 +40,8 @@ func newAccessSign(c *cli) *cobra.Command {
 	}
 }
 
-// draftFromLogin asks the host of an ssh login for its site.
+// draftFromLogin returns the context that `context add --ssh` is to store. It logs in with the ssh login in text, and
+// learns the name, the addresses and the certificate authority of the site that runs at that host.
 func (c *cli) draftFromLogin(text string) (d contexts.Draft, _ error) {
 	if c.site.changed("nats-url") || c.site.changed("creds") {
 		return d, fault.New(fault.Usage, "the login's host has the address and the key: give --ssh without --nats-url and --creds")
@@ -66,7 +69,7 @@ func (c *cli) identify(ctx context.Context, to contexts.Context) (api.Site, erro
 	return s.Identity(ctx)
 }
 
-// hypervisorOf returns the libvirt of a context's ssh login, or "" if it has none.
+// hypervisorOf returns the URI of libvirt at the host of a context's ssh login, or "" if the context has no such login.
 func hypervisorOf(to contexts.Context) string {
 	if to.SSH == "" {
 		return ""
@@ -74,7 +77,8 @@ func hypervisorOf(to contexts.Context) string {
 	return "qemu+ssh://" + to.SSH + "/system"
 }
 
-// targetHypervisor is [hypervisorOf] the command's site.
+// targetHypervisor returns the URI of libvirt at the site's host if the command reaches its site through an ssh login,
+// and otherwise "".
 func (c *cli) targetHypervisor() string {
 	to, _ := c.site.used()
 	return hypervisorOf(to)

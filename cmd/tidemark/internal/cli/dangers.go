@@ -16,12 +16,13 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// danger is the question of a command in [hints.Dangers].
+// danger describes the confirmation that a command in [hints.Dangers] asks for before it destroys something.
 type danger struct {
 	question string
 	// losses says what this run would lose, and changes nothing. Without a loss nothing is asked.
 	losses lossFunc
-	// notForTrees is set if a tree loses nothing, or has a question of its own.
+	// notForTrees skips the question if the argument is a tree of directories. The command then either loses nothing,
+	// or asks a question of its own.
 	notForTrees bool
 }
 
@@ -39,7 +40,8 @@ func (in invocation) has(flag string) bool {
 	return in.flags.Changed(flag) && in.flags.Lookup(flag).Value.String() != "false"
 }
 
-// dangers returns what each command asks on a terminal before it runs.
+// dangers returns, by command name, the question that each destructive command asks on a terminal before it runs, and
+// the function that finds out what the command would destroy.
 func dangers() map[string]danger {
 	const mark = "the moment that the mark names is lost at every site, unless the history still reaches it"
 	return map[string]danger{
@@ -68,8 +70,8 @@ func dangers() map[string]danger {
 	}
 }
 
-// addQuestions makes the dangerous commands ask. They ask before their own code runs, so --timeout begins after the
-// answer.
+// addQuestions makes each command that can destroy data ask for confirmation on a terminal, and gives it the flag
+// --yes. The question comes before the command's own code runs, so --timeout begins only after the answer.
 func (c *cli) addQuestions(root *cobra.Command) {
 	all := dangers()
 	eachCommand(root, func(cmd *cobra.Command) {
@@ -101,7 +103,8 @@ func (c *cli) addQuestions(root *cobra.Command) {
 	})
 }
 
-// askAbout asks once if a command line would lose something, or if that cannot be told.
+// askAbout finds out what a command line would destroy, shows that, and asks the user to confirm. It also asks if the
+// losses cannot be determined, but not if nothing would be lost. It returns nil if the command may run.
 func (c *cli) askAbout(ctx context.Context, d danger, in invocation) error {
 	if _, err := in.site.Connect(); err != nil {
 		return err
@@ -124,14 +127,16 @@ func (c *cli) askAbout(ctx context.Context, d danger, in invocation) error {
 
 func unknownLoss(why error) string { return fmt.Sprintf("what would be lost is not known: %v", why) }
 
-// always returns the losses of a command that needs no look at the site.
+// always returns a [lossFunc] that reports the same loss for every run of a command, without asking the site.
 func always(loss string) lossFunc {
 	return func(_ context.Context, in invocation) ([]string, error) {
 		return []string{strings.Join(in.args, " ") + ": " + loss}, nil
 	}
 }
 
-// inScope returns the losses of each directory that the first argument names. loss returns "" for none.
+// inScope returns a [lossFunc], which says what a command would destroy, for a command whose first argument selects one
+// or more directories. That function calls loss for the directories concurrently, and merges equal texts into one line.
+// loss returns "" if a directory would lose nothing. If loss fails, the line says that the loss is not known.
 func inScope(parse func(string) (admin.Scope, error), loss func(context.Context, invocation, api.Directory) (string, error)) lossFunc {
 	return func(ctx context.Context, in invocation) ([]string, error) {
 		scope, err := parse(in.args[0])

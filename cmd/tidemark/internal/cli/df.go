@@ -58,7 +58,9 @@ a node runs a release that does not report its usage.`,
 	}
 }
 
-// fetchUsage returns the usage of all nodes, and of the scope that args name. A single directory gets its details.
+// fetchUsage returns the disk usage that `df` shows: that of all nodes, and that of the pools and directories that args
+// select. The parameter only is args in parsed form. If it names a single directory, the result includes that
+// directory's details.
 func fetchUsage(ctx context.Context, c *cli, s *admin.Client, only admin.Scope, args []string) (overview.Usage, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
@@ -110,10 +112,13 @@ func incompleteUsage(nodes []overview.NodeUsage) error {
 	return fault.New(code, "the figures are incomplete: %s", strings.Join(problems, "; "))
 }
 
+// usageRows prints the tables of `df`: the free space of each node, what the nodes, pools and directories use, and the
+// folders that are left over. If detailed is set, u has one directory, whose copies and removable items are printed
+// too.
 func usageRows(t *term.Table, u overview.Usage, detailed bool) {
 	t.Row("NODE", "SIZE", "FREE", "FREE%", "FULL IN")
 	for _, n := range u.Nodes {
-		if n.TotalBytes == 0 {
+		if n.TotalBytes == 0 { // the node has not reported its disk
 			t.Row(n.Node, "?", "?", "?", "?")
 			continue
 		}
@@ -147,6 +152,8 @@ func usageRows(t *term.Table, u overview.Usage, detailed bool) {
 	leftoverRows(t, u.Nodes)
 }
 
+// leftoverRows lists the folders that only the operator deletes, such as those that a repair has moved away, with their
+// sizes. It prints nothing if no node has such a folder.
 func leftoverRows(t *term.Table, nodes []overview.NodeUsage) {
 	if !slices.ContainsFunc(nodes, func(n overview.NodeUsage) bool { return len(n.Leftovers) > 0 }) {
 		return
@@ -171,7 +178,8 @@ func spaceRow(t *term.Table, name string, s api.Space) {
 	t.Row(cells...)
 }
 
-// directoryUsageRows writes a directory's copies, and what can be removed.
+// directoryUsageRows prints the space that each copy of a directory takes. It then lists the directory's images,
+// snapshots, marks and trash entries, with the space that removing each would free.
 func directoryUsageRows(t *term.Table, d overview.DirectoryUsage) {
 	t.Gap()
 	t.Row("COPY", "NODE", "TOTAL", "SHARED", "FOLDER")

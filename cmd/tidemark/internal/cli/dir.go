@@ -79,8 +79,10 @@ type removedDirectory struct {
 	Marks   []string `json:"marks,omitempty"`
 }
 
-// markNames returns the marks of a directory that is about to be removed. It leaves half of --timeout for the removal,
-// and ignores errors: the removal reports those that matter, and a directory that no node can open is still removable.
+// markNames returns the names of the marks (the points in time that `tidemark mark` has named) of a primary directory
+// that is about to be removed, so that the command can list them. It takes at most half of --timeout, to leave time for
+// the removal. It ignores errors, because the removal reports those that matter, and because a directory that no node
+// can open must still be removable.
 func (c *cli) markNames(ctx context.Context, s *admin.Client, name events.DirectoryName) (names []string) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout/2)
 	defer cancel()
@@ -117,8 +119,8 @@ func (c *cli) changeDirectory(
 	return c.Show(d, func(t *term.Table) { directoryRows(t, d) })
 }
 
-// directoryRows writes a row for each directory. It adds the column DRILL SINCE only if one is a drill, which is a
-// clone of a replica.
+// directoryRows prints a table with a row for each directory. The column DRILL SINCE appears only if one of the
+// directories is a drill, which is a clone of a replica for trying out a fail-over.
 func directoryRows(t *term.Table, all ...api.Directory) {
 	drills := slices.ContainsFunc(all, func(d api.Directory) bool { return d.DrillSince != 0 })
 	row := func(name, role, node, state, drill, err any) {
@@ -147,6 +149,8 @@ type directoryInfo struct {
 	Host *api.Status `json:"holder"` // null if no host answers
 }
 
+// directoryInfo carries out `dir info`. It prints the policy service's record of a directory, and the state and journal
+// positions that the directory's host reports. If no host runs, it prints only the record.
 func (c *cli) directoryInfo(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
 	d, err := s.Resolve(ctx, name)
 	if err != nil {

@@ -72,6 +72,8 @@ type siteConnection struct {
 	bus *bus.Bus
 }
 
+// connect returns the site for the Docker plugin's requests. It opens a connection if there is none yet, or if the last
+// one has been closed for good.
 func (s *siteConnection) connect() (_ *volume.Site, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -75,7 +75,8 @@ one has left.`,
 	return cmd
 }
 
-// runDrill runs a drill and shows its report. page is the value of --report: a file, a folder, or "" for no HTML report.
+// runDrill runs a drill, which boots the guests of a recovery plan from clones, and prints its report. It returns an
+// error if the drill has failed. page is the value of --report: a file or a folder for an HTML report, or "" for none.
 func runDrill(ctx context.Context, c *cli, d drill.Drill, page string) error {
 	ctx, stop := untilHangUp(ctx)
 	defer stop()
@@ -98,7 +99,7 @@ func runDrill(ctx context.Context, c *cli, d drill.Drill, page string) error {
 	if report == nil {
 		return failure
 	}
-	if report.Scope != "" { // the file is a plan
+	if report.Scope != "" { // the scope is empty if the file could not be read as a recovery plan
 		rememberDrilled(report.Plan, report.File, failure == nil)
 	}
 	if err := c.Show(report, func(t *term.Table) { drillReportRows(t, *report) }); err != nil {
@@ -137,6 +138,8 @@ func (c *cli) saveDrillReport(r drill.Report, to string) (file string, _ error) 
 	return to, os.WriteFile(to, page, 0o666)
 }
 
+// drillReportRows prints the report of a drill, which boots the guests of a recovery plan from clones: a row for each
+// guest, the notes and problems, and a summary. If the report has no guests, it prints only the problems.
 func drillReportRows(t *term.Table, r drill.Report) {
 	if len(r.Guests) == 0 {
 		further := r.Problems[min(1, len(r.Problems)):] // the command's error has the first

@@ -66,7 +66,8 @@ func drillCloneLosses(ctx context.Context, in invocation) ([]string, error) {
 	return lists.Map(known.Clones, func(d api.Directory) string { return d.Name + ": what was written to this clone is lost" }), err
 }
 
-// planDrillRows lists the last drill of each plan, and then their clones.
+// planDrillRows lists the last drill of each recovery plan, and then the cloned directories that those plans' drills
+// have left.
 func planDrillRows(t *term.Table, plans []api.PlanDrills) {
 	t.Row("PLAN", "LAST DRILL", "LAST PASSED", "OUTCOME")
 	for _, p := range plans {

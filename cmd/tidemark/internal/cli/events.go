@@ -119,8 +119,10 @@ func (p *streamPrinter) selectStreams(ctx context.Context, b *bus.Bus, stream st
 
 var errReadAll = errors.New("read all")
 
-// printStream prints a stream from its newest snapshot or else its first message to its current end, or forever with
-// --follow. It skips the gaps of streams that retain only the newest messages.
+// printStream prints the messages of a stream as JSON lines. It starts at the stream's newest snapshot, which replaces
+// all earlier messages, or at the first message if there is no snapshot. It stops at the stream's current end, or with
+// --follow goes on until it is interrupted. If messages are deleted before they are read, as in a stream that retains
+// only the newest messages, it skips them.
 func (p *streamPrinter) printStream(parent context.Context, b *bus.Bus, stream string) error {
 	ctx, cancel := context.WithCancel(parent)
 	defer cancel()
@@ -177,10 +179,13 @@ func (p *streamPrinter) printStream(parent context.Context, b *bus.Bus, stream s
 	}
 }
 
-// printSnapshot prints a stream's newest snapshot if that covers the sequence from, and returns where to continue.
+// printSnapshot prints the newest snapshot of a stream, which holds the facts that replace the stream's earlier
+// messages. It returns the sequence number at which printing continues. from is the first sequence number that has not
+// been printed. If there is no usable snapshot, or the snapshot began before from, printSnapshot prints nothing and
+// returns from.
 func (p *streamPrinter) printSnapshot(ctx context.Context, b *bus.Bus, stream string, from uint64) (uint64, error) {
 	s, err := b.NewestSnapshot(ctx, stream)
-	if errors.Is(err, bus.ErrGap) { // what is left of a damaged stream helps to examine it
+	if errors.Is(err, bus.ErrGap) { // the stream is damaged: print its remaining messages, which help to examine it
 		return from, nil
 	}
 	if err != nil || s.End.Begun < from {
@@ -246,8 +251,9 @@ const (
 	durableIdleTimeout = 30 * 24 * time.Hour
 )
 
-// resume follows a stream from where the last command with the same durable name stopped. The first such command starts
-// at the stream's beginning. The last message printed before a command died may be printed again.
+// resume prints the messages of a stream until it is interrupted, for `events --durable`. NATS stores the read position
+// under name, so the command starts where the last command with that name stopped, or else at the stream's beginning.
+// If a command died, the last message that it printed may be printed again.
 func (p *streamPrinter) resume(ctx context.Context, s *admin.Client, stream, name string) error {
 	switch {
 	case stream == "" || !p.follow:

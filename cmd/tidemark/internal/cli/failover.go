@@ -71,6 +71,9 @@ one does not fit twice, its copy here is deleted first. Try it with --dry-run.`)
 	return cmd
 }
 
+// moveCommand returns the command `failover` or `failback`. Both run a move, which makes this site the primary of the
+// selected directories. With a recovery plan, the command also moves the plan's guests. f receives the flags, and short
+// and long are the help texts.
 func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command {
 	cmd := &cobra.Command{Use: name + " POOL[/DIR]", Short: short, Long: long + moveHelp + planMoveHelp}
 	cmd.Flags().StringVar(&f.from, "from-context", "", "`name` of the other site's context (default: the one with that site's identity)")
@@ -123,8 +126,9 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 	return cmd
 }
 
-// moveConfig returns the configuration of a move that shows its progress, and prints the commands that the operator has
-// to run at another site.
+// moveConfig returns the configuration of a fail-over or a fail-back to the site here. With it, the fail-over shows its
+// progress, and prints the commands that the operator has to run at another site. On a terminal, it waits longer for
+// the operator to run them, unless --timeout was given.
 func (c *cli) moveConfig(goal failover.Goal, here *admin.Client, progress *term.Progress) failover.Config {
 	progress.SetUnit(func(n uint64) string { return quantity.Count(int(n), "directory", "directories") })
 	cfg := failover.Config{
@@ -155,7 +159,9 @@ func (c *cli) moveConfig(goal failover.Goal, here *admin.Client, progress *term.
 
 func isOperator(to contexts.Context) bool { return to.Role == "" || to.Role == grants.RoleOperator }
 
-// move shows the plan, asks if that is dangerous, carries it out, and shows the result.
+// move carries out a fail-over or a fail-back of directories, and prints the result. It first prints the planned steps,
+// and asks for confirmation if they are dangerous. In a dry run, or if the checks refuse the fail-over, it only prints
+// the plan.
 func (c *cli) move(ctx context.Context, m *failover.Move, dryRun bool, progress *term.Progress) error {
 	plan, err := m.Check(ctx)
 	progress.End()
@@ -175,7 +181,9 @@ func (c *cli) move(ctx context.Context, m *failover.Move, dryRun bool, progress 
 	return cmp.Or(failure, err)
 }
 
-// showIntended shows a move that is not carried out. result is for JSON, and more adds to the table.
+// showIntended prints the plan of a fail-over or a fail-back that is not carried out, because it is a dry run or has
+// been refused. A refusal is returned as an error. result is what -o json prints, and the function more appends rows to
+// the table.
 func (c *cli) showIntended(plan failover.Plan, result any, more func(*term.Table)) error {
 	c.Warn(lists.Map(plan.Dangers, failover.Remark.String)...)
 	err := c.Show(result, func(t *term.Table) {
@@ -191,7 +199,8 @@ func (c *cli) showIntended(plan failover.Plan, result any, more func(*term.Table
 	return err
 }
 
-// confirmMove prints the plan. If the plan has dangers, it asks at a terminal, and otherwise only warns.
+// confirmMove prints the plan of a fail-over or a fail-back. If the plan has dangers, it asks the user on a terminal,
+// and returns an error unless the answer is yes. In a script, or with --yes, it only warns of the dangers.
 func (c *cli) confirmMove(ctx context.Context, plan failover.Plan) error {
 	for _, line := range planLines(plan) {
 		c.Infof("%s", line)
@@ -222,7 +231,9 @@ func moveRows(t *term.Table, r failover.Report) {
 	remarkRows(t, "left to do:", r.Left)
 }
 
-// outcomeRows prints what a move has done with each directory, and compares the sides of those that have two histories.
+// outcomeRows prints what a fail-over or a fail-back has done with each directory. A directory may have different
+// histories at two sites, after a split brain or because each site has created a directory of that name. For those
+// directories, outcomeRows also prints tables that compare the two sites' histories.
 func outcomeRows(t *term.Table, r failover.Report) {
 	isCompared := func(d failover.Outcome) bool { return d.Compared != nil }
 	listed := r.Directories
@@ -256,11 +267,14 @@ func outcomeRows(t *term.Table, r failover.Report) {
 	}
 }
 
-// wasReplayed reports whether a gateway has followed a forced promotion, and so has sent its writes again.
+// wasReplayed reports whether a directory was promoted by force, and one of its gateways has switched to the new
+// primary. Such a gateway has sent its recent writes again.
 func wasReplayed(d failover.Outcome) bool {
 	return d.Result == failover.Forced && slices.ContainsFunc(d.Gateways, func(g failover.Gateway) bool { return g.Followed })
 }
 
+// remarkRows prints remarks on a fail-over, such as what is left to do, as a list under title. Below each remark come
+// the first few of its commands. Without remarks it prints nothing.
 func remarkRows(t *term.Table, title string, remarks failover.Remarks) {
 	if len(remarks) > 0 {
 		t.Line("")
@@ -277,13 +291,14 @@ func remarkRows(t *term.Table, title string, remarks failover.Remarks) {
 	}
 }
 
-// moveLossText is the cell LOST: what a move has lost of a directory's writes, as far as that is known.
+// moveLossText returns the cell of the column LOST in the table of a fail-over. The cell says which writes of the
+// directory's former primary were lost, as far as that is known.
 func moveLossText(d failover.Outcome) string {
 	lost := d.Lost
 	switch {
 	case lost == nil:
 		return ""
-	case !lost.Known && lost.AtRisk > 0:
+	case !lost.Known && lost.AtRisk > 0: // the amount is not known, but the seconds in which writes may be lost are
 		return fmt.Sprintf("all writes of %s since its promotion %s ago", lost.Site, quantity.Seconds(lost.AtRisk))
 	case !lost.Known && d.NewConflicts:
 		return "see its conflict images"
@@ -295,7 +310,8 @@ func moveLossText(d failover.Outcome) string {
 
 	size := quantity.Size(lost.Bytes)
 	if lost.Heard > 0 {
-		// The primary may also have taken writes since this site last heard from it.
+		// This site last heard from the former primary Heard seconds ago, and any writes since then are lost too. The
+		// writes that are known to be missing span Seconds, and AtRisk is the age of the newest entry here.
 		silence := quantity.Seconds(lost.Heard)
 		hadBacklog := lost.AtRisk-lost.Seconds-lost.Heard >= 1 // the two periods do not add up to the age of the copy
 		switch {
@@ -319,6 +335,8 @@ func moveLossText(d failover.Outcome) string {
 	return fmt.Sprintf("%s of %s", size, lost.Site)
 }
 
+// followedText says how many of a directory's gateways have followed a fail-over to the new primary, and whether any of
+// them has lost writes. It returns "" if the directory has no gateways.
 func followedText(gateways []failover.Gateway) string {
 	if len(gateways) == 0 {
 		return ""

@@ -82,11 +82,12 @@ func newGatewaySettings(cmd *cobra.Command) *gatewaySettings {
 	return s
 }
 
-// gatewayVariable returns the name of a key's variable. It differs from that of serve, because the systemd units of both
-// read one environment file.
+// gatewayVariable returns the name of the environment variable for a setting of the gateway. The name differs from that
+// of the same setting of `serve`, because the systemd units of both commands read one environment file.
 func gatewayVariable(key string) string { return config.Variable("gateway-" + key) }
 
-// scratchGateway returns a command with the flags of gateway, which is never run.
+// scratchGateway returns a command that has the flags of `gateway`, and the settings that those flags fill. The command
+// is never run. It serves to parse and inspect a gateway's settings.
 func scratchGateway() (*cobra.Command, *gatewaySettings) {
 	root := &cobra.Command{}
 	cmd := &cobra.Command{}
@@ -95,7 +96,8 @@ func scratchGateway() (*cobra.Command, *gatewaySettings) {
 	return cmd, newGatewaySettings(cmd)
 }
 
-// load sets flags from the environment and the configuration file.
+// load completes the gateway's flags from the environment and the configuration file. A flag overrides a variable, and
+// a variable overrides the file.
 func (s *gatewaySettings) load(cmd *cobra.Command, args []string) error {
 	scratch, _ := scratchGateway()
 	file, err := s.read(cmd, args, gatewayVariable("config"), scratch)
@@ -107,7 +109,8 @@ func (s *gatewaySettings) load(cmd *cobra.Command, args []string) error {
 		return err
 	}
 
-	// Sites are named by contexts or by URLs. The way that the stronger source uses replaces the other way.
+	// Sites are named either by contexts, or by URLs with their keys. If one way is set by a stronger source than the
+	// other way, such as by a flag and not by the file, the values of the other way are cleared.
 	weakestFirst := []config.Source{config.FromDefault, config.FromFile, config.FromEnvironment, config.FromFlag}
 	strength := func(key string) int { return slices.Index(weakestFirst, s.origins[key].Source) }
 	rules := []struct{ key, replaces string }{
@@ -125,8 +128,8 @@ func (s *gatewaySettings) load(cmd *cobra.Command, args []string) error {
 
 func (s *gatewaySettings) check() error { return s.cfg.Validate(s.flags) }
 
-// loadAsGateway loads the settings that a gateway would get from the flags and the file of `config check` or `config
-// show`.
+// loadAsGateway returns the settings that a gateway would get from the flags and the configuration file that were given
+// to cmd, which is `config check` or `config show`. It fails if cmd was given a flag that a gateway does not have.
 func loadAsGateway(cmd *cobra.Command, args []string) (_ *gatewaySettings, err error) {
 	scratch, s := scratchGateway()
 	cmd.Flags().Visit(func(f *pflag.Flag) {
@@ -151,8 +154,9 @@ func loadAsGateway(cmd *cobra.Command, args []string) (_ *gatewaySettings, err e
 	return s, s.load(scratch, args)
 }
 
-// isGatewayFile reports whether a file has more signs of a gateway than of serve: keys that only one of them has, several
-// sites, or the name gateway.
+// isGatewayFile guesses whether a configuration file is for `gateway` rather than for `serve`. Each key that only a
+// gateway has counts for the gateway. So do a connection key with several values, since only a gateway uses several
+// sites, and the file name "gateway". Each key that only `serve` has counts against it.
 func isGatewayFile(name string) bool {
 	file, err := configfile.Read(name)
 	if err != nil {

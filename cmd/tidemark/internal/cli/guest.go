@@ -55,7 +55,8 @@ func (f *guestFlags) open(ctx context.Context) (guest.Host, error) {
 	return guest.Host{Conn: conn, Gateway: socket}, err
 }
 
-// atHypervisor gives a command the flags that name a hypervisor, and makes it run f there.
+// atHypervisor gives cmd the flags --connect and --gateway, which name a hypervisor. It makes cmd connect to that
+// hypervisor's libvirt, and call f with the site and the hypervisor.
 func (c *cli) atHypervisor(cmd *cobra.Command, f func(context.Context, guest.Site, guest.Host, []string) error) *cobra.Command {
 	var flags guestFlags
 	flags.register(cmd)
@@ -125,7 +126,9 @@ whose socket is --gateway. 'guest protect' later moves the guest into a site.`,
 	})
 }
 
-// readOwnXML reads the definition that --xml names. The file "-" is standard input.
+// readOwnXML reads the libvirt definition that the user gives to `guest start --xml`, in place of the guest's stored
+// definition. The file "-" is standard input. It fails if --network is given too, because that flag does not change the
+// user's file.
 func (c *cli) readOwnXML(file string, o guest.StartOptions) (*guest.OwnXML, error) {
 	if len(o.Networks) > 0 {
 		return nil, fault.New(fault.Usage, "--network does not change the file of --xml: name the network in that file")
@@ -146,6 +149,8 @@ func (c *cli) readOwnXML(file string, o guest.StartOptions) (*guest.OwnXML, erro
 	return own, nil
 }
 
+// showStarted prints the result of `guest start`. With --print-xml (o.Draft), it prints the guest's libvirt definition
+// instead.
 func (c *cli) showStarted(started guest.Started, o guest.StartOptions) error {
 	result := "started"
 	switch {
@@ -251,6 +256,8 @@ started, while a site that may have replaced it does not follow it.`,
 	})
 }
 
+// warnOfGuest prints the warnings about one guest: failure, unless that is empty, and the guest's unprotected disks.
+// Those disks are not in the guest's directory, so the guest would start without them at another host.
 func (c *cli) warnOfGuest(domain, directory, failure string, unprotected []string) {
 	if failure != "" {
 		c.Warn(directory + ": " + strings.TrimPrefix(failure, directory+": "))
@@ -305,6 +312,8 @@ give I/O errors. 'guest reload' ends that.`,
 	return cmd
 }
 
+// listExposed prints the names of the hypervisor's exposed guests, which would get I/O errors from a restart of the
+// gateway.
 func (c *cli) listExposed(ctx context.Context, flags guestFlags) error {
 	host, err := flags.open(ctx)
 	if err != nil {
@@ -322,6 +331,8 @@ func (c *cli) listExposed(ctx context.Context, flags guestFlags) error {
 	})
 }
 
+// guestRows prints the table of `guest list`. Below it, for each host, it names the exposed guests, which would get I/O
+// errors from a restart of the gateway, and the command that ends their exposure.
 func guestRows(t *term.Table, all []guest.Summary) {
 	t.Row("DIRECTORY", "ROLE", "DOMAIN", "STATE", "HOST", "HERE", "UNPROTECTED", "STORED")
 	for _, g := range all {

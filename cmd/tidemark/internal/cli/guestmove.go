@@ -89,8 +89,9 @@ released, so that no other host starts the guest from it.
 	})
 }
 
-// movingDisks gives a command the flags and the progress bar that protect and release share, and makes it run f. done is
-// the phrase between the domain and its directory in the last line, such as "is released from".
+// movingDisks sets cmd up as `guest protect` or `guest release`, which copy a guest's disks into or out of a directory.
+// It adds the flags that both share, and makes cmd run f with a progress bar and print the result. done is the phrase
+// between the domain and its directory in the last line of output, such as "is released from".
 func (c *cli) movingDisks(
 	cmd *cobra.Command, done string, f func(context.Context, move.Options, []string) (move.Result, error),
 ) *cobra.Command {
@@ -115,6 +116,9 @@ func (c *cli) movingDisks(
 	})
 }
 
+// movedRows prints the result of `guest protect` or `guest release`: where each disk of the guest is now, which disks
+// were skipped, and a last line. done is the phrase between the domain and its directory in that line, such as "is
+// released from".
 func movedRows(t *term.Table, r move.Result, done string) {
 	if len(r.Moved) > 0 {
 		t.Row("DISK", "NOW", "BEFORE (KEPT)")
@@ -138,7 +142,8 @@ func movedRows(t *term.Table, r move.Result, done string) {
 	t.Line(r.Domain + " " + done + " " + r.Directory)
 }
 
-// disksOutside is a table's cell with the disks that a guest has outside its directory.
+// disksOutside returns a table cell that lists the disks of a guest that are not in its directory, or "-" if there are
+// none. The disks that the user has left out on purpose, with --skip, are marked as skipped.
 func disksOutside(unprotected []string, skipped []record.Skip) string {
 	marked := lists.Map(skipped, func(s record.Skip) string { return s.Target + "(skipped)" })
 	return cmp.Or(strings.Join(slices.Concat(unprotected, marked), ","), "-")

@@ -48,6 +48,8 @@ interrupted or a restore fails, run the same command again.`,
 	})
 }
 
+// announceReload tells the user what `guest reload` is about to do with one guest. A reload saves the guest's memory
+// and restores it, so the guest stands still meanwhile. A dry run prints only the warning about a new generation ID.
 func (c *cli) announceReload(r guest.ReloadResult, dryRun bool) {
 	if r.NewGeneration {
 		c.Warn("a reload gives " + r.Domain + " a new generation ID, as every restore of saved memory does")
@@ -62,8 +64,8 @@ func (c *cli) announceReload(r guest.ReloadResult, dryRun bool) {
 	}
 }
 
-// reloadEach reloads the guests one by one, and shows the results. It goes on after a failure, and in the end fails with the
-// code of the first.
+// reloadEach calls reload, which saves and restores a guest, for each named guest in turn, and prints the results. It
+// goes on after a failure, and in the end returns an error with the code of the first failure.
 func (c *cli) reloadEach(ctx context.Context, names []string, reload func(name string) (guest.ReloadResult, error)) error {
 	var results []guest.ReloadResult
 	var failures []error
@@ -95,6 +97,8 @@ func (c *cli) reloadEach(ctx context.Context, names []string, reload func(name s
 	return fault.New(fault.CodeOf(failures[0]), "%d of %d guests cannot be reloaded", len(failures), len(names))
 }
 
+// reloadRows prints the table of `guest reload`, which saves and restores exposed guests. A guest is exposed if a
+// restart of the gateway would give it I/O errors.
 func reloadRows(t *term.Table, results []guest.ReloadResult) {
 	if len(results) == 0 {
 		t.Line("no guest of this host is exposed")

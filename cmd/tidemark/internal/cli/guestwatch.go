@@ -62,7 +62,9 @@ func newGuestAwaitResumes(c *cli) *cobra.Command {
 	}
 }
 
-// gatewaySites returns the sites that the gateway's unit would use in this environment, unless flags name one.
+// gatewaySites returns the sites that `guest watch` reports to. If a flag names a site, that is the only site.
+// Otherwise they are the sites that this host's gateway service would use, according to the gateway's environment
+// variables and configuration file.
 func (c *cli) gatewaySites() ([]admin.Config, error) {
 	if slices.ContainsFunc(append(connectionFlags(), contextFlag), c.site.changed) {
 		return []admin.Config{c.clientConfig()}, nil

@@ -64,7 +64,9 @@ answer.`,
 	return cmd
 }
 
-// fetchHealth reads the state of each part of the process. An unhealthy process answers too.
+// fetchHealth requests the health URL of a tidemark process, and returns the state of each part of that process. An
+// unhealthy process answers with status 503 and the same list of parts, so that status is no error as long as the list
+// names an unhealthy part.
 func fetchHealth(ctx context.Context, url string) ([]partHealth, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {

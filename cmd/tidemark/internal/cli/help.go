@@ -66,7 +66,8 @@ func addTasks(root *cobra.Command) {
 	}
 }
 
-// helpText returns a command's help, for a terminal of any width.
+// helpText returns a command's help, not yet wrapped to the terminal's width. It hides --context and --only-at from the
+// help of commands that do not take them.
 func helpText(cmd *cobra.Command) string {
 	cmd.Root().Flag(contextFlag).Hidden = isServe(cmd)
 	cmd.Root().Flag(onlyAtFlag).Hidden = isServe(cmd) || cmd.CommandPath() == "tidemark gateway"
@@ -111,8 +112,9 @@ func unknownCommand(parent *cobra.Command, word string) error {
 	return fmt.Errorf("unknown command %q for %q%s", word, parent.CommandPath(), hint)
 }
 
-// suggestCommands returns the commands that the user may have meant by word. It prefers a synonym, then commands of
-// that name deeper in the tree, then the nearest spelling.
+// suggestCommands returns the commands that the user may have meant by word, which names no subcommand of parent. The
+// first choice is a subcommand that lists word as a synonym. The second is the commands of that name further below
+// parent, and the last is the subcommand with the nearest spelling.
 func suggestCommands(parent *cobra.Command, word string) []string {
 	const suggestionsMax = 4
 	var names, deeper []string
@@ -189,7 +191,8 @@ func newMan(c *cli) *cobra.Command {
 	}
 }
 
-// manDate returns the date of the pages in UTC. The generator's own default depends on the time zone.
+// manDate returns the date of the man pages, in UTC. epoch is the value of SOURCE_DATE_EPOCH, in seconds since 1970, or
+// "" for the current time. The page generator's own default is not used, because it depends on the time zone.
 func manDate(epoch string) (time.Time, error) {
 	if epoch == "" {
 		return time.Now().UTC(), nil

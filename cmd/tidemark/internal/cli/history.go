@@ -55,7 +55,8 @@ or had.
 	return cmd
 }
 
-// checkAround checks the flags that go with --around, and returns the request with the image's short name.
+// checkAround validates --span, --step and --image, the flags that go with `history --around`. It returns the request
+// r, with any prefix POOL/DIR/ removed from the image's name.
 func checkAround(cmd *cobra.Command, name events.DirectoryName, r api.ActivityRequest) (api.ActivityRequest, error) {
 	given := cmd.Flags().Changed
 	switch {
@@ -120,6 +121,8 @@ func showHistory[Body any](
 	return c.Show(history, func(t *term.Table) { historyRows(t, history) })
 }
 
+// historyRows prints the output of `history`: how far back the directory can be restored, how much space that history
+// takes, and the marks, which are points in time that the user has named.
 func historyRows(t *term.Table, history api.RetainedHistory) {
 	var reaches, capacity string
 	if history.Reaches != nil {
@@ -157,7 +160,8 @@ func historyRows(t *term.Table, history api.RetainedHistory) {
 	}
 }
 
-// showAround prints the activity near a point in time. --timeout bounds the time between the host's progress reports.
+// showAround carries out `history --around`: it prints the writes and operations of a directory near a point in time.
+// --timeout bounds the time between the host's progress reports, and not the total time.
 func showAround(
 	ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, at api.PointInTime, request api.ActivityRequest,
 ) error {
@@ -190,7 +194,9 @@ func showAround(
 	return c.Show(around, func(t *term.Table) { aroundRows(t, around) })
 }
 
-// aroundRows writes minutes and operations in the order of their times.
+// aroundRows prints the table of `history --around`, in the order of time. The table has a row for each operation, and
+// a row that sums the writes of each step of time. Despite its name, around.Minutes holds those sums for steps of any
+// length.
 func aroundRows(t *term.Table, around api.Activity) {
 	step := "this minute"
 	switch around.StepSeconds {
@@ -237,7 +243,9 @@ func resolvedText(r api.ResolvedPoint) string {
 	return r.Position.String() + " (" + exactTime(r.Time) + ")"
 }
 
-// chosenText formats the point in time that --at has resolved to. It uses the local time zone, as --at does.
+// chosenText describes chosen, the position that was found for the value asked of --at. If the user has asked for a
+// time, the text adds that the position is the last change up to that time. Times are in the local time zone, as for
+// --at.
 func chosenText(chosen api.ResolvedPoint, asked api.PointInTime) string {
 	text := chosen.Position.String()
 	if chosen.Time != 0 {
@@ -329,8 +337,9 @@ without a progress report, not the total time.
 	return cmd
 }
 
-// noteClocks prints the host's note if the clocks disagree about the time that a restore returns to. Like [restoreTarget],
-// it ignores a failure.
+// noteClocks asks the directory's host whether clocks disagree about the time that `restore --at` returns to, and
+// prints the host's note if they do. It does nothing unless --at gave a time. It ignores a failure, because the restore
+// is already running.
 func noteClocks(ctx context.Context, c *cli, s *admin.Client, d api.Directory, at api.PointInTime) {
 	if at.Time == 0 {
 		return

@@ -134,7 +134,9 @@ func newImageResize(c *cli) *cobra.Command {
 	return cmd
 }
 
-// purgeError returns the error of a purge, together with the refusal that led to it if the host is too old to purge.
+// purgeError returns the error of `image remove --with-snapshots`. refusal is the error of the plain removal, which is
+// tried first. err is the result of the purge that follows, which removes the image with its snapshots. If the host's
+// release is too old to purge, the returned error has both. Otherwise it is err.
 func purgeError(refusal, err error) error {
 	if fault.ReasonOf(err) == fault.NotServed {
 		return fmt.Errorf("%w; --with-snapshots has no effect, because %w", refusal, err)
@@ -356,7 +358,8 @@ func newImageFeature(c *cli) *cobra.Command {
 		newToggle("enable", "Turn a feature on", true), newToggle("disable", "Turn a feature off", false))
 }
 
-// localImageNotes explains what a change of primary does to local images.
+// localImageNotes returns a note that the local images of a directory begin empty when another site becomes primary,
+// since their content is not mirrored. It returns nil if it finds no local images.
 func localImageNotes(ctx context.Context, s *admin.Client, d api.Directory) []string {
 	if local := s.LocalImages(ctx, d); local != "" {
 		return []string{"local images begin empty whenever another site becomes primary: " + local}
@@ -486,6 +489,8 @@ To repair a replica, run: tidemark mirror verify --repair POOL/DIR`,
 	}
 }
 
+// repairedRows prints the result of `image repair`: how many damaged blocks were found and repaired, and the ranges
+// that still cannot be read.
 func repairedRows(t *term.Table, r api.Repaired) {
 	t.Row("objects read:", r.Objects)
 	t.Row("blocks that could not be read:", r.Damaged)

@@ -94,8 +94,9 @@ With "-", standard output has the disk and nothing else.
 	return cmd
 }
 
-// transfer is [cli.action] for an import or an export. Those have something to remove when they fail, so neither a
-// closed pipe nor a closed terminal may end the process.
+// transfer returns the run function of `image import` or `image export`, which calls f with a session at the site. An
+// import that fails must remove its incomplete image, and an export must remove its snapshot. Neither a closed pipe nor
+// a closed terminal may therefore kill the process.
 func (c *cli) transfer(f func(context.Context, imageio.Session, []string) error) func(*cobra.Command, []string) error {
 	return c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
 		ctx, stop := untilHangUp(ctx)

@@ -75,7 +75,8 @@ only you can read, and replaces an existing file.`,
 	return cmd
 }
 
-// prepareTokenFile prepares the file of --out, so that no token is created if the path is wrong.
+// prepareTokenFile prepares the private file to which `access invite --out` writes its token. It is called before the
+// token is created, so that a wrong path does not leave the site with a key whose token is lost.
 func prepareTokenFile(path string) (*privatefile.Draft, error) {
 	info, err := os.Lstat(path)
 	isOtherThanFile := err == nil && !info.Mode().IsRegular()
@@ -89,7 +90,8 @@ func prepareTokenFile(path string) (*privatefile.Draft, error) {
 	return file, nil
 }
 
-// showInvitation prints the token, or that it is in file, and then what to do with it.
+// showInvitation prints the result of `access invite`, its warnings, and the command that stores the secret token at
+// the invited host. file is the file that the token was written to. If file is empty, the token itself is printed.
 func (c *cli) showInvitation(in admin.Invitation, file string) error {
 	result := invitation{AccessKey: in.AccessKey, Site: in.Token.Site, URLs: in.Token.URLs, Written: file, Warnings: invitationWarnings(in)}
 	line := "token written to " + file
@@ -118,6 +120,8 @@ func (c *cli) showInvitation(in admin.Invitation, file string) error {
 	return nil
 }
 
+// invitationWarnings returns the warnings about a token from `access invite`: that the site requires no keys, that its
+// addresses work only on its own host, or that the token has failed at an address.
 func invitationWarnings(in admin.Invitation) (warnings []string) {
 	if in.Token.Seed == "" {
 		warnings = append(warnings, noKeysWarning+"; once it requires them, invite again")

@@ -58,7 +58,9 @@ func newJobList(c *cli) *cobra.Command {
 	}
 }
 
-// listAllJobs prints the jobs of a tree, a pool or the site, and fails afterwards if a directory has not answered.
+// listAllJobs prints the jobs of many directories, oldest first. pool holds the command's argument, which is a pool or
+// a tree, or is empty for the whole site. If a directory has not answered, listAllJobs prints the other jobs and then
+// fails.
 func listAllJobs(ctx context.Context, c *cli, s *admin.Client, pool []string) error {
 	dirs, err := s.Directories(ctx, pool)
 	if err != nil {
@@ -78,8 +80,9 @@ func showJobs(c *cli, jobs []api.Job) error {
 	return c.Show(term.List(jobs), func(t *term.Table) { jobRows(t, jobs...) })
 }
 
-// findJobTarget is [admin.Client.Find], but also accepts the name of an image that no longer exists but still has jobs,
-// such as a clone's name after the pivot.
+// findJobTarget returns the directory or the image that text, the argument of a `job` command, names. Unlike
+// [admin.Client.Find], it also accepts the name of an image that no longer exists but still has jobs. For example, a
+// clone loses its name when `job pivot` makes it replace its parent.
 func findJobTarget(ctx context.Context, s *admin.Client, text string) (admin.Target, error) {
 	if strings.Contains(text, "@") {
 		return admin.Target{}, fault.New(fault.Usage, "%q names a snapshot, and jobs belong to images and directories", text)
@@ -103,8 +106,9 @@ func findJobTarget(ctx context.Context, s *admin.Client, text string) (admin.Tar
 	return admin.Target{Directory: d, Image: name.Image}, err
 }
 
-// jobAction is [cli.action] for a command whose first argument names a job. f returns the job to print. Its context has
-// no deadline.
+// jobAction returns the run function of a command whose first argument names an image or a directory. That function
+// looks up the newest job of the image or directory, calls f with it, and prints the job that f returns. The context
+// that f gets has no deadline.
 func jobAction(
 	c *cli, f func(context.Context, *admin.Client, api.Directory, api.Job) (api.Job, error),
 ) func(*cobra.Command, []string) error {
@@ -215,8 +219,9 @@ func newJobLimit(c *cli) *cobra.Command {
 	return cmd
 }
 
-// hostThatCan returns the target for the host of a directory. A host of an earlier release never answers the request, so
-// the target fails instead of waiting. The error says that this release cannot do what, such as "make backups".
+// hostThatCan returns the target for a request to the host of a directory, where that request is unknown to earlier
+// releases. A host of such a release would never answer, so the target detects that host and fails instead of waiting.
+// The parameter what completes the error's words "a release that cannot", as in "make backups".
 func hostThatCan(s *admin.Client, d api.Directory, what string) api.Target {
 	tooOld := func() error {
 		return fault.New(fault.Busy, "directory %s is hosted by a release that cannot %s: upgrade node %s", d.Name, what, d.Node)
@@ -224,7 +229,8 @@ func hostThatCan(s *admin.Client, d api.Directory, what string) api.Target {
 	return s.Retry().To(api.Probe(s.HostOnce(d), tooOld))
 }
 
-// controlJob sends a verb to a job, and returns the job's state once the verb is recorded.
+// controlJob asks a job to pause, resume, pivot, cancel or change its bandwidth, as request.Verb says. It returns the
+// job's state once the request is recorded, and does not wait for the job to end.
 func controlJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job, request api.JobVerbRequest) (api.Job, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
@@ -235,7 +241,8 @@ func controlJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, j
 	return api.JobControl.Call(ctx, s.Host(d), request)
 }
 
-// endJob pivots or cancels a job, and waits until it is concluded.
+// endJob ends a job as request says, and waits until the job has ended. The request either cancels the job, or pivots
+// it, which makes the clone of a commit job replace its parent.
 func endJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job, request api.JobVerbRequest) (api.Job, error) {
 	job, err := controlJob(ctx, c, s, d, job, request)
 	if err != nil {
@@ -297,6 +304,8 @@ func showJob(c *cli, job api.Job) error {
 	})
 }
 
+// jobProgress returns a job's progress as a percentage of its size, or "" if the job reports no progress. job.Cur is
+// the amount that is done, and job.End is the total.
 func jobProgress(job api.Job) string {
 	if job.End == 0 {
 		return ""
@@ -322,8 +331,9 @@ const (
 	settingPollInterval = 20 * time.Millisecond
 )
 
-// controlCopyJob sends a verb to a first sync, a resync or a verification. Pause, resume and limit change the same
-// settings as `mirror pause`, `mirror resume` and `mirror set`, so they outlast the job.
+// controlCopyJob pauses, resumes, limits or cancels a job that is a first sync, a resync or a verification, and returns
+// the job's new state. Pause, resume and limit change the same settings of the directory as `mirror pause`, `mirror
+// resume` and `mirror set`, so their effect outlasts the job.
 func controlCopyJob(ctx context.Context, s *admin.Client, d api.Directory, job api.Job, r api.JobVerbRequest) (api.Job, error) {
 	if err := job.CheckVerb(r.Verb); err != nil {
 		return api.Job{}, err
@@ -373,8 +383,9 @@ func (c *cli) awaitJob(ctx context.Context, s *admin.Client, d api.Directory, jo
 	return followJob(ctx, c, s, d, job, events.JobIsReady, events.JobIsStandby, events.JobIsConcluded)
 }
 
-// followJob shows the progress of a job until it is in one of the states until, has failed or is paused by an error. It
-// retries through a take-over of the directory, until --timeout has passed without a progress report.
+// followJob waits for a job and shows its progress. It returns the job once the job's state is one of those in the
+// parameter until. It returns an error if the job fails or an error pauses it. It retries through a take-over of the
+// directory, and gives up when --timeout has passed without a progress report.
 func followJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job, until ...events.JobState) (api.Job, error) {
 	bar := c.Progress()
 	defer bar.End()
@@ -408,7 +419,8 @@ func followJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, jo
 		case !isTransient(err):
 			return job, err
 		case time.Since(lastReport) >= c.timeout:
-			if fault.CodeOf(err) == fault.Timeout && !rpc.IsNoResponder(err) { // the original error is about subjects and buffers
+			// Reword a timeout, whose original text is about NATS subjects and buffers.
+			if fault.CodeOf(err) == fault.Timeout && !rpc.IsNoResponder(err) {
 				err = fault.New(fault.Timeout, "the host of directory %s has reported no progress for %s", d.Name, c.timeout)
 			}
 			return job, stillRunningError(job, err)
@@ -445,7 +457,8 @@ func jobError(job api.Job) error {
 	return nil
 }
 
-// awaitSuccess is awaitJob, but also returns an error if the job is cancelled or abandoned.
+// awaitSuccess waits until a job has ended or waits for a decision, and shows its progress, as [cli.awaitJob] does. It
+// returns an error if the job has failed, is paused by an error, or was cancelled or abandoned.
 func awaitSuccess(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job) (api.Job, error) {
 	job, err := c.awaitJob(ctx, s, d, job)
 	if err == nil && (job.Ending == events.JobCancelled || job.Ending == events.JobAbandoned) {
@@ -456,8 +469,9 @@ func awaitSuccess(ctx context.Context, c *cli, s *admin.Client, d api.Directory,
 
 func jobTitle(job api.Job) string { return fmt.Sprintf("job %s of %s", job.Type, job.Name) }
 
-// withProgress returns the target for a request that may take hours to the host of a directory. It shows how many objects
-// are done, under the title stage. --timeout bounds the time between progress reports.
+// withProgress returns a target that sends a request, which may take hours, to the host of a directory. While the
+// request runs, a progress bar with the title stage shows how many objects are done. --timeout bounds the time between
+// progress reports, and not the total time.
 func (c *cli) withProgress(name events.DirectoryName, stage string) api.Target {
 	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
 		s := c.client()
@@ -472,7 +486,8 @@ func (c *cli) withProgress(name events.DirectoryName, stage string) api.Target {
 		bar := c.Progress()
 		bar.SetUnit(func(n uint64) string { return quantity.Count(n, "object", "objects") })
 		begin := sync.OnceFunc(func() { bar.Begin(stage) })
-		if call.Request != api.ImageFeature.Spec { // a feature change is immediate, unless content moves
+		// A change of an image's feature is usually immediate, so its bar appears only once the host reports progress.
+		if call.Request != api.ImageFeature.Spec {
 			begin()
 		}
 		defer bar.End()

@@ -53,6 +53,7 @@ SEEN is when the client last reported its position.`,
 	)
 }
 
+// journalInfo carries out `journal info`: it prints the stream and the settings of a directory's journal.
 func (c *cli) journalInfo(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
 	j, err := api.JournalInfo.Call(ctx, s.HostOf(name), api.Nothing{})
 	if err != nil {
@@ -93,6 +94,8 @@ func limitText(on bool, value any) any {
 	return "no limit"
 }
 
+// journalStatus carries out `journal status`: it prints how far a directory's journal reaches, and how far each
+// follower has committed. The output calls the followers clients.
 func (c *cli) journalStatus(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
 	j, err := c.journalSession(s).Status(ctx, name)
 	if err != nil {
@@ -154,6 +157,8 @@ that the journal can be trimmed. The client needs a resync when it returns.
 	return cmd
 }
 
+// describeFrontLog describes a journal's front log, the file in which a node records recent writes: its mode and, if it
+// has been written to, how many flushes and messages it has answered.
 func describeFrontLog(f *api.FrontLog) string {
 	if f.Frames == 0 {
 		return f.Mode
@@ -162,6 +167,8 @@ func describeFrontLog(f *api.FrontLog) string {
 		f.Mode, quantity.Count(f.Flushes, "flush", "flushes"), quantity.Count(f.Early, "message", "messages"))
 }
 
+// journalSession returns the session that does the work of the `journal` commands. Details, such as verbose entries, go
+// to standard output. With -o json they go to standard error, because standard output must be one JSON document.
 func (c *cli) journalSession(s *admin.Client) *journalio.Session {
 	details := c.Out
 	if c.JSON() { // the output is one JSON document
@@ -235,7 +242,9 @@ three quarters of the limit.`,
 	return cmd
 }
 
-// journalSet changes the settings, and prints them once they are in force.
+// journalSet changes the settings of one directory's journal, and prints them. If the directory is primary here, it
+// first waits until the primary has applied them, and only prints a note if that wait fails. It returns an error if the
+// primary has no space for a new size limit.
 func (c *cli) journalSet(ctx context.Context, s *admin.Client, r api.JournalSetRequest) error {
 	if err := r.Check(); err != nil {
 		return err
@@ -246,7 +255,7 @@ func (c *cli) journalSet(ctx context.Context, s *admin.Client, r api.JournalSetR
 	}
 
 	// Wait until the primary has applied the settings.
-	if set.Role == events.Master && set.At != 0 {
+	if set.Role == events.Master && set.At != 0 { // At is zero if no setting has ever been stored
 		var j api.Journal
 		err := s.Retry().Do(ctx, func(ctx context.Context) (err error) {
 			j, err = api.JournalInfo.Call(ctx, s.HostOnce(api.Directory{ID: set.Directory, Name: r.String()}), api.Nothing{})
@@ -298,7 +307,8 @@ func journalSettings(s api.JournalSettings) []struct{ flag, value string } {
 	}
 }
 
-// optionalText formats a setting: "" if v is nil, none if *v is zero, and otherwise show(*v).
+// optionalText formats a setting that may be unset. It returns "" if v is nil, the text in the parameter none if *v is
+// zero, and otherwise show(*v).
 func optionalText[T comparable](v *T, none string, show func(T) string) string {
 	var zero T
 	switch {
@@ -310,7 +320,8 @@ func optionalText[T comparable](v *T, none string, show func(T) string) string {
 	return show(*v)
 }
 
-// describeJournalSettings adds the settings that override the node's defaults to a journal's description.
+// describeJournalSettings adds rows to the output of `journal info` that name the settings that were made for this
+// journal alone, and that override the node's defaults.
 func describeJournalSettings(t *term.Table, j api.Journal) {
 	if j.Set == nil {
 		return
@@ -345,7 +356,8 @@ func parseBytes(text string) (int64, error) {
 	return int64(min(n, math.MaxInt64)), err
 }
 
-// parsePositiveDuration refuses zero, for which parseDurationOrNone returns -1.
+// parsePositiveDuration parses a duration for a flag of `journal set`, and refuses a duration that is not positive.
+// [parseDurationOrNone] returns -1 for a duration of zero, so the check for a negative result catches zero.
 func parsePositiveDuration(text string) (time.Duration, error) {
 	d, err := parseDurationOrNone(text)
 	if err == nil && d < 0 {
@@ -354,7 +366,8 @@ func parsePositiveDuration(text string) (time.Duration, error) {
 	return d, err
 }
 
-// parseDurationOrNone returns -1 for a duration of zero, because zero means that a setting has its default.
+// parseDurationOrNone parses a duration for a flag of `journal set`. It returns -1 for a duration of zero, because a
+// zero in the request would reset the setting to its default.
 func parseDurationOrNone(text string) (time.Duration, error) {
 	d, err := quantity.ParseDuration(text)
 	switch {
@@ -366,7 +379,8 @@ func parseDurationOrNone(text string) (time.Duration, error) {
 	return d, err
 }
 
-// parseEntriesOrNone returns -1 for "0", because zero means that a setting has its default.
+// parseEntriesOrNone parses the number of entries for `journal set --flush-entries`. It returns -1 for "0", which means
+// no limit, because a zero in the request would reset the setting to its default.
 func parseEntriesOrNone(text string) (int64, error) {
 	n, err := strconv.ParseUint(text, 10, 31)
 	switch {
@@ -378,7 +392,8 @@ func parseEntriesOrNone(text string) (int64, error) {
 	return int64(n), nil
 }
 
-// parseSwitch returns 1 for true and -1 for false, because zero means that a setting has its default.
+// parseSwitch parses a boolean for a flag of `journal set`. It returns 1 for true and -1 for false, because a zero in
+// the request would reset the setting to its default.
 func parseSwitch(text string) (int, error) {
 	on, err := parseBool(text)
 	switch {
@@ -472,8 +487,10 @@ replicas are not affected.`,
 	return cmd
 }
 
-// resetLocal resets the journal of a directory's local images. If no primary has the directory open because a node is
-// waiting for their content, it ends that wait instead.
+// resetLocal carries out `journal reset --local`, which resets the separate journal of a directory's local images.
+//
+// A node may be waiting for the content of the local images before it opens the directory. No host could then reset the
+// journal. In that case resetLocal tells the node to stop waiting, and to open the directory without that content.
 func (c *cli) resetLocal(ctx context.Context, name events.DirectoryName) error {
 	s := c.client()
 	defer s.Close()
@@ -497,7 +514,8 @@ func (c *cli) resetLocal(ctx context.Context, name events.DirectoryName) error {
 	return c.ShowDone("reset", name.String())
 }
 
-// resetLossText describes what a reset discards.
+// resetLossText describes what `journal reset` gives up: the writes that are lost, the entries that leave the journal,
+// and the followers that will need a resync.
 func resetLossText(l api.JournalLost) string {
 	var parts []string
 	if l.Lost {

@@ -24,7 +24,9 @@ func (in invocation) status(ctx context.Context, d api.Directory) (api.Status, e
 	return api.DirectoryStatus.Call(ctx, in.site.HostOnce(d), api.Nothing{})
 }
 
-// answeringPrimary returns the other site that answers as a directory's primary, or "". With serving, its copy must be open.
+// answeringPrimary returns the name of the site that currently answers as the primary of the replica d, or "" if there
+// is none. status is the replica's status at this site. If serving is set, a peer counts only if it also has its copy
+// open.
 func (in invocation) answeringPrimary(ctx context.Context, d api.Directory, status api.Status, serving bool) (string, error) {
 	copies, err := api.MirrorPeers.Call(ctx, in.site, events.DirectoryName{Pool: d.Pool, Path: d.Path})
 	isPrimary := func(p api.PeerCopy) bool { return p.TakesWrites() && (!serving || !p.Unserved) }
@@ -32,7 +34,8 @@ func (in invocation) answeringPrimary(ctx context.Context, d api.Directory, stat
 		return primary.Site, nil
 	}
 
-	// A primary that is no peer is heard through a chain of replicas, or is in this site.
+	// The primary need not be a peer: it may reach this site through a chain of replicas, or be in this site. Such a
+	// primary cannot be asked, so it counts as answering while the replica follows it.
 	isPeer := slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.Site == status.Primary })
 	follows := status.State == overview.Replaying && !status.Demoted
 	if !isPeer && follows {
@@ -41,8 +44,9 @@ func (in invocation) answeringPrimary(ctx context.Context, d api.Directory, stat
 	return "", err
 }
 
-// promotionLoss says what a forced promotion of d risks: a split brain if its primary still answers, or else the changes
-// that only another replica has.
+// promotionLoss returns the warning that `mirror promote --force` shows for the directory d before it asks for
+// confirmation, or "" for no warning. If d's primary still answers, the promotion causes a split brain. Otherwise it
+// may lose changes that only another site's replica has.
 func promotionLoss(ctx context.Context, in invocation, d api.Directory) (string, error) {
 	scope, err := admin.ParsePoolScope(in.args[0])
 	if err == nil && scope.Tree && d.Ended != nil { // the promotion of a tree leaves out an ended replica
@@ -68,7 +72,8 @@ func promotionLoss(ctx context.Context, in invocation, d api.Directory) (string,
 	return fmt.Sprintf("site %s answers and stays primary: a split brain, in which this site lacks %s; `failover` without --force loses nothing", primary, lacks), nil
 }
 
-// peerLosses warns if the peer that is to be removed does not answer.
+// peerLosses returns the warning that `mirror peer remove` shows before it asks for confirmation. There is a warning
+// only if the peer that is to be removed does not answer.
 func peerLosses(ctx context.Context, in invocation) ([]string, error) {
 	pool, err := admin.ParsePool(in.args[0])
 	if err != nil {
@@ -80,8 +85,8 @@ func peerLosses(ctx context.Context, in invocation) ([]string, error) {
 		return nil, err
 	}
 
-	// This request asks the peers now, whereas the state of a contact changes only after a while. The reply has an entry
-	// without a directory for each peer that does not answer.
+	// This request asks the peers now, whereas the site's record of whether a peer is reachable changes only after a
+	// while. For each peer that does not answer, the reply has an entry without a directory.
 	offered, err := api.MirrorAvailable.Call(ctx, in.site, api.PoolFilter{Pool: pool.Pool})
 	isSilent := func(d api.AvailableDirectory) bool { return d.Directory == "" && d.Site == peer.Site }
 	if !slices.ContainsFunc(offered.Directories, isSilent) {
@@ -91,8 +96,10 @@ func peerLosses(ctx context.Context, in invocation) ([]string, error) {
 		"wherever it was primary, and `failback` does not work. Remove it only if it is gone for good"}, nil
 }
 
-// replicaLosses says what `mirror remove` deletes: ended replicas with --ended, kept copies with --force, or else one
-// replica. For a tree it otherwise deletes nothing.
+// replicaLosses returns what `mirror remove` would delete, for the question that asks for confirmation. With --ended,
+// the command deletes replicas whose primary has removed the directory. With --force, it deletes the copies that were
+// kept when their replicas were removed, if there are any. Otherwise it deletes the one named replica, or nothing if
+// the argument is a tree.
 func replicaLosses(ctx context.Context, in invocation) ([]string, error) {
 	name, tree, err := parseTree(in.args[0], in.has("all"))
 	if err != nil {
@@ -113,9 +120,10 @@ func replicaLosses(ctx context.Context, in invocation) ([]string, error) {
 	return inScope(admin.ParseScope, replicaLoss)(ctx, in)
 }
 
-// replicaLoss says what may exist only in the replica d, and is lost with it.
+// replicaLoss returns the warning that `mirror remove` shows before it deletes the replica d. The warning lists the
+// data that may exist only in this replica, and is "" if there are none.
 func replicaLoss(ctx context.Context, in invocation, d api.Directory) (string, error) {
-	if d.Role == events.Master || d.Retain > 0 { // the command is refused
+	if d.Role == events.Master || d.Retain > 0 { // the command refuses a primary, and a replica that retains its past
 		return "", nil
 	}
 	status, err := in.status(ctx, d)
@@ -130,7 +138,7 @@ func replicaLoss(ctx context.Context, in invocation, d api.Directory) (string, e
 	if noPrimary && hasImages {
 		losses = append(losses, "no primary answers, so this may be the last copy of "+contentsText(status.Contents))
 	}
-	if s := status.Split; s != nil && s.Ours.Entries > 0 {
+	if s := status.Split; s != nil && s.Ours.Entries > 0 { // a split brain, with entries that only this site has
 		losses = append(losses, "the primary lacks "+overview.GivenUp(s.Ours))
 	} else if status.Demoted && primary != "" {
 		losses = append(losses, "it has not followed "+primary+" since the demotion, and may have changes of its own")
@@ -151,7 +159,8 @@ func contentsText(c *api.Contents) string {
 	return fmt.Sprintf("%s (%s)", quantity.Count(c.Images, "image", "images"), quantity.Size(c.Size))
 }
 
-// keptLosses lists the copies of removed replicas that the site has kept in a scope.
+// keptLosses returns a warning for each kept copy in a scope, for a command that would delete those copies. The site
+// keeps the copy of a replica that was removed while its primary did not answer, because it may be the last copy.
 func keptLosses(ctx context.Context, in invocation, scope admin.Scope) ([]string, error) {
 	kept, err := in.site.RemovedReplicas(ctx, scope)
 	return lists.Map(kept, func(d api.Directory) string {
@@ -167,7 +176,9 @@ func poolLosses(ctx context.Context, in invocation) ([]string, error) {
 	return keptLosses(ctx, in, scope)
 }
 
-// resyncLoss says which changes a resync of d discards.
+// resyncLoss returns the warning that `mirror resync` shows for the directory d before it asks for confirmation. The
+// warning describes the changes that only this site has, which the resync discards. It is "" if there are no such
+// changes, or if the command keeps them in conflict images.
 func resyncLoss(ctx context.Context, in invocation, d api.Directory) (string, error) {
 	const keep = "; --keep-refused saves that in conflict images"
 	// With --from, the command keeps the changes by default.
@@ -179,7 +190,8 @@ func resyncLoss(ctx context.Context, in invocation, d api.Directory) (string, er
 
 	status, err := in.status(ctx, d)
 	sides := status.Sides()
-	// A primary may have written since the sides were compared.
+	// The sides are what each of two sites has written since their histories diverged, and Ours is this site's. If this
+	// site is a primary, it may have written more since they were compared.
 	sidesAreCurrent := sides != nil && sides.Ours.End == status.Position.Position
 	switch {
 	case sidesAreCurrent && sides.Ours.Entries > 0:
@@ -190,7 +202,7 @@ func resyncLoss(ctx context.Context, in invocation, d api.Directory) (string, er
 	return "", err
 }
 
-// shortens reports whether a flag sets a time that is less than the present one.
+// shortens reports whether the named duration flag was given, with a value of less than the given number of seconds.
 func (in invocation) shortens(flag string, seconds float64) bool {
 	if !in.flags.Changed(flag) {
 		return false
@@ -199,7 +211,9 @@ func (in invocation) shortens(flag string, seconds float64) bool {
 	return given.Seconds() < seconds
 }
 
-// retentionLoss says what a replica drops if `mirror set` shortens --retain or --keep-removed.
+// retentionLoss returns the warning that `mirror set` shows for the replica d before it asks for confirmation, or ""
+// for no warning. A shorter --retain drops older points of the replica's own past, and a shorter --keep-removed drops
+// removed images from its trash.
 func retentionLoss(_ context.Context, in invocation, d api.Directory) (string, error) {
 	var losses []string
 	if in.shortens("retain", d.Retain) {
@@ -211,10 +225,12 @@ func retentionLoss(_ context.Context, in invocation, d api.Directory) (string, e
 	return strings.Join(losses, "; "), nil
 }
 
-// historyLoss says what `history set` drops if the history is larger or older than the new limits allow.
+// historyLoss returns the warning that `history set` shows for the directory d before it asks for confirmation, or ""
+// for no warning. There is a warning if the history that is kept for restores is larger or older than the new limits
+// allow, so that a part of it would be dropped.
 func historyLoss(ctx context.Context, in invocation, d api.Directory) (string, error) {
 	past, err := api.PastInfo.Call(ctx, in.site.HostOnce(d), api.Nothing{})
-	if d.Role != events.Master || past.Reaches == nil {
+	if d.Role != events.Master || past.Reaches == nil { // Reaches is the oldest point of the history, if it has one
 		return "", err
 	}
 
@@ -231,7 +247,8 @@ func historyLoss(ctx context.Context, in invocation, d api.Directory) (string, e
 		quantity.Size(past.Bytes), resolvedText(*past.Reaches)), nil
 }
 
-// restoreLoss warns if a restore cannot be undone, because the directory keeps no history.
+// restoreLoss returns the warning that `restore` shows before it asks for confirmation, or "" for no warning. There is
+// a warning if the directory keeps no history, because the restore can then not be undone.
 func restoreLoss(ctx context.Context, in invocation, d api.Directory) (string, error) {
 	past, err := api.PastInfo.Call(ctx, in.site.HostOnce(d), api.Nothing{})
 	if d.Role != events.Master || past.KeepSeconds > 0 {
@@ -240,9 +257,11 @@ func restoreLoss(ctx context.Context, in invocation, d api.Directory) (string, e
 	return "it keeps no history, so what was written since that moment is lost at every site", err
 }
 
-// directoryLoss says what `dir remove` deletes: undelivered writes, the images of a clone, or a history.
+// directoryLoss returns the warning that `dir remove` shows for the directory d before it asks for confirmation, or ""
+// for no warning. The removal can destroy the writes that a soft master has not delivered, the images of a cloned
+// directory, or the history from which removed images could still be restored.
 func directoryLoss(ctx context.Context, in invocation, d api.Directory) (string, error) {
-	if d.Role != events.Master || d.DrillSince != 0 { // a drill is made to be thrown away
+	if d.Role != events.Master || d.DrillSince != 0 { // a drill, the clone of a replica, is made to be thrown away
 		return "", nil
 	}
 	if in.has("abandon-undelivered") && !in.has("force") {
@@ -276,7 +295,9 @@ func (in invocation) image(ctx context.Context) (api.Image, error) {
 	return api.ImageInfo.Call(ctx, in.site.HostOf(name.DirectoryName), api.ImageRequest{Image: name.Image})
 }
 
-// imageLoss says what `image remove` deletes.
+// imageLoss returns the warning that `image remove` shows before it asks for confirmation. It returns no warning if
+// only one of an image's several names is removed. A conflict image, which keeps writes that the owner has refused,
+// gets a warning of its own.
 func imageLoss(ctx context.Context, in invocation) ([]string, error) {
 	if in.has("conflicts") { // removeConflicts asks by itself, with the list of images
 		return nil, nil

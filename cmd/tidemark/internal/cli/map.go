@@ -22,7 +22,8 @@ type deviceFlags struct {
 	socket string
 }
 
-// register defines the named flags. Each has a variable, which gives its default.
+// register defines on cmd the named flags of the commands that map images as block devices. If a flag is not given, its
+// value comes from the environment variable TIDEMARK_DEVICE_NAME, where NAME is the flag's name.
 func (f *deviceFlags) register(cmd *cobra.Command, names ...string) {
 	known := map[string]struct {
 		value            *string
@@ -48,7 +49,9 @@ func (f *deviceFlags) localHost(c *cli) device.Host {
 	return f.host
 }
 
-// action is [cli.action] with the host's mapper and a deadline of --timeout.
+// action returns the run function of a command that works on this host's block devices. That function calls do with a
+// mapper, which makes and removes the devices, and with a deadline of --timeout. The mapper works in this process or,
+// with --socket, asks a running `tidemark map serve`.
 func (f *deviceFlags) action(
 	c *cli, do func(ctx context.Context, m device.Mapper, args []string) error,
 ) func(*cobra.Command, []string) error {

@@ -13,7 +13,8 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// addMarkVerbs gives mark the subcommands that other nouns have.
+// addMarkVerbs adds the subcommands create, remove and list to the command `mark`, so that it can be used like the
+// other commands. The first two only run `mark` itself.
 func addMarkVerbs(c *cli, mark *cobra.Command) {
 	// mark.RunE is read at each call, because it is wrapped after this function has returned.
 	asMark := func(cmd *cobra.Command, args []string) error { return mark.RunE(cmd, args) }
@@ -46,8 +47,10 @@ func addMarkVerbs(c *cli, mark *cobra.Command) {
 	}
 }
 
-// yieldToPool resolves a clash between a verb of mark and a pool of the same name. If a pool "list" has a root directory,
-// `mark list NAME` sets a mark there, as `mark POOL NAME` does for any other pool.
+// yieldToPool handles a pool that has the same name as verb, a subcommand of `mark`. `mark POOL NAME` sets a mark in
+// the root directory of a pool, but for a pool named "list", cobra would run `mark list` instead. yieldToPool wraps
+// verb so that it runs `mark` itself if its only argument has no slash, and if a pool of verb's name has a root
+// directory.
 func (c *cli) yieldToPool(mark, verb *cobra.Command) {
 	remove := *mark.Flag("remove")
 	remove.Hidden = true

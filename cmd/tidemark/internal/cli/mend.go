@@ -58,7 +58,9 @@ DIR/nats/aside, and an old copy stays beside the new one.`,
 	return cmd
 }
 
-// repairStreams plans a repair of the streams, prints the plan, and executes it if yes is set or the user confirms.
+// repairStreams rebuilds the damaged or missing NATS streams of a stopped site, whose data folder is data. It plans the
+// repair, prints what can be restored and what is lost, and executes the plan if yes is set or the user confirms. It
+// refuses the folder of a cluster's node.
 func (c *cli) repairStreams(ctx context.Context, data string, yes bool) error {
 	cfg := natsd.Config{Name: "mend", Dir: filepath.Join(data, "nats"), Log: c.Logger(slog.LevelError)}
 	clustered, err := natsd.Clustered(cfg.Dir)

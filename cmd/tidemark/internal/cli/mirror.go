@@ -125,13 +125,17 @@ func explainNamesake(ctx context.Context, s *admin.Client, r api.Track, refusal 
 	return refusal
 }
 
-// parseTree parses POOL/DIR, and reports whether the whole tree below it is meant.
+// parseTree parses the argument POOL/DIR or POOL/DIR/... of a command. The result tree is true if all directories at
+// and below that path are meant, because the text ends in "/..." or because all, the flag --all, is set.
 func parseTree(text string, all bool) (name events.DirectoryName, tree bool, err error) {
 	text, tree = api.CutTree(text)
 	name, err = admin.ParseDirectory(text)
 	return name, tree || all, err
 }
 
+// followTree carries out `mirror add` for a tree. It makes this site create a replica of each directory that its peers
+// have at or below a path, including those that are created later. It prints a note if the tree matches nothing, if
+// some of its directories are not followed, or if a peer did not answer.
 func (c *cli) followTree(ctx context.Context, s *admin.Client, request api.Track) error {
 	tree, err := api.MirrorFollow.Call(ctx, s, request)
 	if err != nil {
@@ -151,6 +155,8 @@ func (c *cli) followTree(ctx context.Context, s *admin.Client, request api.Track
 	return c.Show(tree, func(t *term.Table) { treeRows(t, tree) })
 }
 
+// unfollowTree carries out `mirror remove` for the tree at and below a path. New directories in that tree no longer get
+// replicas at this site, but the existing replicas stay.
 func (c *cli) unfollowTree(ctx context.Context, s *admin.Client, at events.DirectoryName) error {
 	tree, err := api.MirrorUnfollow.Call(ctx, s, at)
 	if err != nil {
@@ -205,6 +211,8 @@ func followersOf(d api.AvailableDirectory) string {
 	return cmp.Or(strings.Join(d.Followers, ", "), "no site")
 }
 
+// localStateText returns the cell of the column HERE in `mirror available`, which says whether this site follows a
+// peer's directory, or why not. If d has an error, it describes a peer that did not answer, and not a directory.
 func localStateText(d api.AvailableDirectory) string {
 	switch {
 	case d.Error != "":
@@ -262,6 +270,8 @@ and how long the rest takes.`,
 	}
 }
 
+// stateRows prints the table of `mirror status`, with a row for each directory. Below it come the progress of each
+// running sync, and the details of each split brain.
 func stateRows(t *term.Table, states []overview.Mirror) {
 	t.Row("DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "SECONDS", "NODES", "ERROR")
 	for _, m := range states {
@@ -330,7 +340,8 @@ func newMirrorSet(c *cli) *cobra.Command {
 	return cmd
 }
 
-// requestedSettings returns the settings of a replica that the flags of `mirror set` give.
+// requestedSettings returns the request that changes the replica settings of a directory as the flags of `mirror set`
+// say. A setting whose flag was not given stays nil in the request.
 func requestedSettings(flags *pflag.FlagSet, name events.DirectoryName) api.MirrorSettings {
 	r := api.MirrorSettings{DirectoryName: name}
 	durations := map[string]**time.Duration{"delay": &r.Delay, "target-rpo": &r.TargetRPO, "keep-removed": &r.KeepRemoved}
@@ -352,7 +363,9 @@ func requestedSettings(flags *pflag.FlagSet, name events.DirectoryName) api.Mirr
 	return r
 }
 
-// mirrorSet applies the requested settings. Steps that may be refused come first, so that a refusal changes nothing.
+// mirrorSet applies the flags of `mirror set`, and returns the directory. r has the settings of a replica. synchronous
+// has the flags --synchronous and --when-away, which need a separate request. That request may be refused, so it is
+// sent after r has been validated and before r is sent. A refusal then changes nothing.
 func (c *cli) mirrorSet(ctx context.Context, s *admin.Client, r api.MirrorSettings, synchronous *synchronousFlags) (api.Directory, error) {
 	noReplicaSettings := r == api.MirrorSettings{DirectoryName: r.DirectoryName}
 	if synchronous.given() && noReplicaSettings {
@@ -369,6 +382,8 @@ func (c *cli) mirrorSet(ctx context.Context, s *admin.Client, r api.MirrorSettin
 	return api.MirrorSet.Call(ctx, s, r)
 }
 
+// checkSettings returns a usage error if the request of `mirror set` sets nothing, or has a duration that is out of
+// range.
 func checkSettings(r api.MirrorSettings) error {
 	if r == (api.MirrorSettings{DirectoryName: r.DirectoryName}) {
 		return fault.New(fault.Usage, "nothing is to be set: give --synchronous, --delay, --target-rpo, --limit, --auto-resync, --keep-removed or --retain")
@@ -415,7 +430,8 @@ func (f *synchronousFlags) given() bool {
 	return f.cmd.Flags().Changed("synchronous") || f.cmd.Flags().Changed("when-away")
 }
 
-// set stores the settings and returns the directory. If that is primary here, set waits until its host applies them.
+// set stores the flags --synchronous and --when-away, which decide whether a primary's flushes wait for a replica at
+// another site, and returns the directory. If the directory is primary here, set waits until its host has applied them.
 func (f *synchronousFlags) set(ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName) (api.Directory, error) {
 	r := api.JournalSetRequest{DirectoryName: name, WhenAway: events.WhenAway(f.whenAway)}
 	if f.cmd.Flags().Changed("synchronous") {
@@ -442,7 +458,9 @@ func (f *synchronousFlags) set(ctx context.Context, c *cli, s *admin.Client, nam
 	return d, err
 }
 
-// awaitSynchrony waits until a primary applies the setting, and warns if it is not synchronous then.
+// awaitSynchrony waits until the host of the primary d has applied the settings of `mirror set --synchronous`, by which
+// flushes wait for a replica at another site. It prints a note if the directory is not synchronous yet, or if the wait
+// fails.
 func (c *cli) awaitSynchrony(ctx context.Context, s *admin.Client, d api.Directory) {
 	var m overview.Mirror
 	err := s.Retry().Do(ctx, func(ctx context.Context) error {
@@ -535,7 +553,8 @@ source that does not answer; a --timeout other than the default can shorten that
 	return cmd
 }
 
-// verifiedError returns an error if a verification has left differences unrepaired.
+// verifiedError returns an error if `mirror verify` has found differences between a replica and its source that it has
+// not repaired. The error suggests a repair, and also a resync unless the source itself is damaged.
 func verifiedError(directory string, v api.Verified) error {
 	left := v.MismatchesTotal - v.Repaired
 	if left == 0 {
@@ -565,6 +584,8 @@ func damagedText(side api.DamagedSide) string {
 	}
 }
 
+// verifiedRows prints the result of `mirror verify`: the ranges in which a replica differs from its source, and a
+// summary.
 func verifiedRows(t *term.Table, v api.Verified) {
 	if len(v.Mismatches) > 0 {
 		t.Row("IMAGE", "OBJECT", "OFFSET", "LENGTH", "BLOCKS", "REPAIRED", "DAMAGED", "DETAIL")

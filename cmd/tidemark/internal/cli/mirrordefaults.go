@@ -18,7 +18,8 @@ const alsoNewHelp = `With --also-new, a tree's settings also become its defaults
 that is created, cloned or mirrored there later starts with them, except for drills.
 'tidemark mirror defaults' lists and removes them.`
 
-// storeDefaults is the part of `mirror set --also-new` that concerns the tree itself.
+// storeDefaults stores the settings of `mirror set --also-new` as the defaults of a tree of directories. Each directory
+// that this site gets in that tree later starts with them. The tree's existing directories are changed separately.
 func storeDefaults(ctx context.Context, r *treeRun) error {
 	if r.flags.Changed("synchronous") || r.flags.Changed("when-away") {
 		return fault.New(fault.Usage, "--also-new cannot be combined with --synchronous or --when-away: a new directory has no replica yet that could confirm its flushes")
@@ -51,6 +52,8 @@ func ifSet[T, R any](value *T, convert func(T) R) (r R) {
 	return r
 }
 
+// showDefaults prints, for `mirror defaults list`, the replica settings with which the new directories of each tree
+// start.
 func (c *cli) showDefaults(all []api.MirrorSettings) error {
 	seconds := func(d time.Duration) *float64 { return new(d.Seconds()) }
 	trees := lists.Map(all, func(d api.MirrorSettings) treeDefaults {

@@ -30,13 +30,16 @@ POOL/DIR/... keeps all ended replicas at and below a path.`,
 	}
 }
 
-// endedIn lists the ended replicas of a scope. A tree leaves out those that an operator has chosen to keep.
+// endedIn lists the ended replicas in a scope, which are those whose primary has removed the directory. If the scope is
+// a tree, it leaves out the replicas that an operator has kept with `mirror keep`.
 func endedIn(ctx context.Context, s *admin.Client, scope admin.Scope) ([]api.Directory, error) {
 	all, err := s.DirectoriesIn(ctx, scope)
 	return slices.DeleteFunc(all, func(d api.Directory) bool { return d.Ended == nil || (scope.Tree && d.Ended.Kept) }), err
 }
 
-// eachEnded calls do for the ended replicas of a scope, and prints them after the word done.
+// eachEnded calls do for each replica in a scope whose primary has removed the directory, as [endedIn] selects them. It
+// then prints each replica's name after the text in done, such as "kept". It stops at the first error, and fails if the
+// scope has no such replica.
 func (c *cli) eachEnded(ctx context.Context, s *admin.Client, scope admin.Scope, done string, do func(events.DirectoryName) error) error {
 	all, err := endedIn(ctx, s, scope)
 	if err != nil {
@@ -69,7 +72,9 @@ func endedLosses(ctx context.Context, in invocation, scope admin.Scope) (losses 
 	return losses, err
 }
 
-// exclusionNote describes what an operator has left out of followed trees, in the form of a cause.
+// exclusionNote returns a note for `status` about the named directories and trees, which an operator has excluded from
+// mirroring with `mirror remove`. The note has the form in which `status` lists the causes of problems. names must not
+// be empty.
 func exclusionNote(names []string) overview.Cause {
 	first, _ := admin.ParseScope(names[0]) // policy has checked the name
 	return overview.Cause{

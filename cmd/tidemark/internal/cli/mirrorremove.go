@@ -65,7 +65,8 @@ nothing. --ended deletes only such a replica or, with a tree, all of them that
 	return cmd
 }
 
-// removeReplica removes one replica, and says if the site has kept its data.
+// removeReplica removes this site's replica of one directory. If the primary cannot be reached, the replica may be the
+// last copy, so the site keeps its data. removeReplica then tells the user so.
 func (c *cli) removeReplica(ctx context.Context, s *admin.Client, r api.Removal) error {
 	if err := api.MirrorRemove.Do(ctx, s, r); err != nil {
 		return err
@@ -82,7 +83,8 @@ func (c *cli) removeReplica(ctx context.Context, s *admin.Client, r api.Removal)
 	})
 }
 
-// deleteKept deletes the kept copies in the tree that r names.
+// deleteKept carries out `mirror remove --force` for the tree that r names. It deletes the data that the site has kept
+// of replicas that were removed while their primary could not be reached. It fails if the tree has no such data.
 func (c *cli) deleteKept(ctx context.Context, s *admin.Client, r api.Removal) error {
 	scope := admin.Scope{DirectoryName: r.DirectoryName, Tree: true}
 	kept, err := s.RemovedReplicas(ctx, scope)
@@ -136,7 +138,9 @@ Their data take space until 'tidemark mirror remove --force' deletes them.
 	}
 }
 
-// noteKept prints a note if the site keeps the data of removed replicas, which no other listing shows.
+// noteKept prints a note if the site still keeps the data of replicas that were removed while their primary could not
+// be reached. The usual listings do not show those data. It prints nothing with -o json, or if the policy service has
+// not answered an earlier request (s.FromLog).
 func (c *cli) noteKept(ctx context.Context, s *admin.Client) {
 	if c.JSON() || s.FromLog() {
 		return

@@ -24,13 +24,15 @@ type peerOffer struct {
 	below  int  // the directories below it
 }
 
+// lookAtPeers asks the pool's peers whether they have a directory of the given name, and how many directories they have
+// below that name.
 func lookAtPeers(ctx context.Context, s *admin.Client, name events.DirectoryName) peerOffer {
 	found, err := api.MirrorAvailable.Call(ctx, s, api.PoolFilter{Pool: name.Pool})
 	offer := peerOffer{silent: err != nil}
 	tree := admin.Scope{DirectoryName: name, Tree: true}
 	for _, d := range found.Directories {
 		switch other, err := admin.ParseDirectory(d.Directory); {
-		case err != nil: // the row is about a site
+		case err != nil: // a row without a directory stands for a peer that did not answer
 			offer.silent = true
 		case other == name:
 			offer.exists = true
@@ -41,13 +43,14 @@ func lookAtPeers(ctx context.Context, s *admin.Client, name events.DirectoryName
 	return offer
 }
 
-// checkRootSource looks at the peers for `mirror add POOL`, which means the pool's root directory. It refuses only if
-// they have other directories and certainly not that one: a script may add a replica before its source exists.
+// checkRootSource guards against a likely mistake: `mirror add POOL` adds only the pool's root directory, but the user
+// may mean the whole pool. It returns an error if all peers answer, and have other directories but no root directory.
+// In the other doubtful cases it only returns a warning, because a script may add a replica before its source exists.
 func (c *cli) checkRootSource(ctx context.Context, s *admin.Client, root events.DirectoryName) (warnings []string, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout/2)
 	defer cancel()
 	if _, err := s.Resolve(ctx, root); fault.CodeOf(err) != fault.NotFound {
-		return nil, nil // the request reports it
+		return nil, nil // the directory exists here or cannot be looked up, which the request to add it reports
 	}
 	whole := "`" + hints.Command("mirror", "add", api.TreeName(root)) + "` mirrors the whole pool"
 	switch offer := lookAtPeers(ctx, s, root); {

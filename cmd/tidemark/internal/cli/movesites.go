@@ -15,8 +15,9 @@ import (
 // localTarget is where the command would go without a context.
 func (c *cli) localTarget() contexts.Context { return contexts.Context{URLs: []string{c.natsURL}} }
 
-// localSite returns the site on this machine, if the command uses a context and may also read that site's operator's key.
-// Otherwise it returns the zero value.
+// localSite returns the site that runs on this machine, as an alternative to the stored context that the command uses.
+// It returns the zero value if the command uses no stored context, if this user cannot read that site's operator key,
+// or if that site does not answer.
 func (c *cli) localSite(ctx context.Context) (site api.Site) {
 	if to, _ := c.site.used(); to.Name == "" {
 		return site
@@ -32,8 +33,12 @@ func (c *cli) isLocal(ctx context.Context, to contexts.Context) bool {
 	return to.SiteUUID != "" && c.localSite(ctx).UUID == to.SiteUUID
 }
 
-// chooseOperator makes sure that a move has an operator's key. An emergency must not fail because the user once selected
-// a lesser context of this machine's own site. A context that was named for this command is never replaced.
+// chooseOperator makes sure that a fail-over or a fail-back runs with an operator's key, and otherwise returns an
+// error. A dry run needs no such key.
+//
+// The user may once have selected a context with a lesser role, such as monitor, for the site that runs on this
+// machine. A fail-over in an emergency must not fail for that reason, so chooseOperator switches to that site's local
+// operator key. It never replaces a context that --context or TIDEMARK_CONTEXT names.
 func (c *cli) chooseOperator(ctx context.Context, dryRun bool) error {
 	to, err := c.target()
 	if err != nil || isOperator(to) {
@@ -65,6 +70,8 @@ type otherSites struct {
 	clientOf func(contexts.Context) *admin.Client
 }
 
+// otherSites collects the ways in which a fail-over can act as an operator at other sites: the user's stored contexts
+// that have an operator's role, and the site that runs on this machine.
 func (c *cli) otherSites(ctx context.Context) otherSites {
 	o := otherSites{local: c.localTarget(), clientOf: c.clientOf}
 	o.local.SiteUUID = c.localSite(ctx).UUID
@@ -76,7 +83,8 @@ func (c *cli) otherSites(ctx context.Context) otherSites {
 	return o
 }
 
-// clientsOfPeer returns a client for each way that may lead to a peer.
+// clientsOfPeer returns the clients through which a fail-over may reach the peer site p as its operator. There is one
+// for the site on this machine, if that is the peer, and one for each stored context that matches the peer.
 func (o otherSites) clientsOfPeer(p api.Peer) (clients []*admin.Client) {
 	for _, to := range append([]contexts.Context{o.local}, o.stored...) {
 		// A stored context that lacks the site's identity is tried if its name or an address fits.
@@ -89,7 +97,8 @@ func (o otherSites) clientsOfPeer(p api.Peer) (clients []*admin.Client) {
 	return clients
 }
 
-// hypervisors returns [plan.Config.PeerHosts].
+// hypervisors returns the libvirt URIs of other sites' hosts, by site UUID, for [plan.Config.PeerHosts]. A site's host
+// is known if a stored context has an ssh login there, or if the site runs on this machine.
 func (o otherSites) hypervisors() map[string]string {
 	hosts := map[string]string{}
 	for _, to := range o.stored {

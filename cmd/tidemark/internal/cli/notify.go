@@ -61,7 +61,8 @@ func receiverRows(t *term.Table, results []api.ReceiverTest) {
 	}
 }
 
-// receiversNote describes a site that tells no person of its problems, in the form of a cause.
+// receiversNote returns the note that `status` shows for a site that notifies no person of its problems. The note has
+// the form in which `status` lists the causes of problems.
 func receiversNote() overview.Cause {
 	return overview.Cause{
 		Condition: "no receivers", Rank: condition.Noted, What: "this site",

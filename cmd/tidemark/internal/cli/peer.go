@@ -102,7 +102,9 @@ type peerStatus struct {
 	api.Reach
 }
 
-// peerStatuses pairs each peer with the state of the contact. Without a known contact, a peer in this site counts as reachable.
+// peerStatuses pairs each peer with this site's record of whether the peer is reachable, which it takes from known. If
+// there is no record, the state is unknown, except that a peer that is another pool of this same site counts as
+// reachable.
 func peerStatuses(peers []api.Peer, known api.Contacts) []peerStatus {
 	lines := make([]peerStatus, len(peers))
 	for i, p := range peers {
@@ -190,8 +192,8 @@ as --nats-ca.`,
 	return cmd
 }
 
-// siteAuthority returns the certificate of the site's own authority, or "". It asks each node, because a node of release
-// 0.2.0 that answered for all would know of none.
+// siteAuthority returns the certificate of the site's own certificate authority, or "" if the site has none. It asks
+// all nodes, and not just one, because a node of release 0.2.0 does not know of the authority.
 func siteAuthority(ctx context.Context, s *admin.Client) (string, error) {
 	b, err := s.Connect()
 	if err != nil {
@@ -207,7 +209,9 @@ func siteAuthority(ctx context.Context, s *admin.Client) (string, error) {
 	return "", nil
 }
 
-// saveAuthority writes the certificate of the site's authority to path, which must differ from the token's.
+// saveAuthority writes authority, the certificate of the site's own certificate authority, to the file path that
+// --ca-out names. It refuses the path of the peer token's file, tokenPath, and fails if the site has no such
+// certificate.
 func (c *cli) saveAuthority(authority, path, tokenPath string) error {
 	info, err := os.Lstat(path)
 	isOtherThanFile := path == "-" || (err == nil && !info.Mode().IsRegular())
@@ -232,8 +236,10 @@ func (c *cli) saveAuthority(authority, path, tokenPath string) error {
 // tokenAttempts is far more requests than it takes to reach a certain node, as each goes to a random one.
 const tokenAttempts = 200
 
-// createToken requests a token. A node of release 0.2.0 would make one without the key and the authority that the other
-// nodes require. It rejects OmitAuthority, and the request is then repeated until another node gets it.
+// createToken requests the secret token with which another site becomes a peer. Each request goes to a random node. A
+// node of release 0.2.0 would make a token that lacks the key and the certificate authority that the newer nodes
+// require. Such a node rejects the request's field OmitAuthority as unknown, so createToken repeats the request until a
+// newer node gets it.
 func (c *cli) createToken(ctx context.Context, s *admin.Client, request api.PeerTokenRequest) (api.PeerTokenReply, error) {
 	for range tokenAttempts {
 		reply, err := api.PeerToken.Call(ctx, s, request)
@@ -248,8 +254,8 @@ func (c *cli) createToken(ctx context.Context, s *admin.Client, request api.Peer
 	return api.PeerTokenReply{}, fault.New(fault.VersionMismatch, "the policy service runs a version that makes no tokens for --listen: upgrade it first")
 }
 
-// saveToken creates a token and writes it to path. It prepares the file first, so that no token is created if the path
-// is wrong.
+// saveToken creates the secret token with which another site becomes a peer, and writes it to path. It prepares the
+// file first, so that no token is created if the path is wrong.
 func (c *cli) saveToken(ctx context.Context, s *admin.Client, request api.PeerTokenRequest, path string) error {
 	file, err := prepareTokenFile(path)
 	if err != nil {

@@ -35,12 +35,16 @@ func newMirrorDirmap(c *cli) *cobra.Command {
 	}
 }
 
-// showDirmap prints a directory's node, settings and old copies.
+// showDirmap prints the node that a directory is assigned to, its replica settings, and the old copies that it has left
+// at other nodes when it moved.
 func (c *cli) showDirmap(ctx context.Context, s *admin.Client, d api.Directory) error {
 	s.CheckOldCopies(ctx, d)
 	return c.Show(d, func(t *term.Table) { dirmapRows(t, d) })
 }
 
+// dirmapRows prints the table of `mirror dirmap`: a row with the directory's node and replica settings, and a row for
+// each old copy that the directory has left at another node. That row says why the old copy is still needed, or else
+// how to delete it.
 func dirmapRows(t *term.Table, d api.Directory) {
 	t.Row("DIRECTORY", "ROLE", "NODE", "STATE", "EPOCH", "DELAY", "TARGET RPO", "LIMIT", "SINCE", "REASON")
 	reason := cmp.Or(d.Reason, d.Error, overview.SettingsText(d))
@@ -57,8 +61,9 @@ func dirmapRows(t *term.Table, d api.Directory) {
 	}
 }
 
-// sizeOfCopy formats the size of an old copy. A primary's old copy has no recorded size. It may be the only complete
-// copy, so it must not look empty.
+// sizeOfCopy formats the size of the old copy that a directory has left at a node when it moved. No size is recorded
+// for the old copy of a primary. That copy may be the only complete one, so a size of zero is shown as unknown, and not
+// as empty.
 func sizeOfCopy(old api.OldCopy) string {
 	if old.Bytes == 0 {
 		return "of unknown size"
@@ -140,7 +145,8 @@ until its directories are reassigned. Unassigned directories are not counted.`,
 	}
 }
 
-// distributionRows writes a row for each node. It adds the column OLD COPIES only if a node has any.
+// distributionRows prints the table of `mirror distribution`, with a row for each node. The column OLD COPIES, for the
+// copies that directories have left at a node when they moved, appears only if some node has such a copy.
 func distributionRows(t *term.Table, shares []nodeShare) {
 	old := slices.ContainsFunc(shares, func(n nodeShare) bool { return n.OldCopies > 0 })
 	row := func(oldCopies string, cells ...any) {
@@ -155,7 +161,8 @@ func distributionRows(t *term.Table, shares []nodeShare) {
 	}
 }
 
-// addOldCopies adds the old copies of the nodes that are already in shares.
+// addOldCopies counts the old copies that directories have left at a node when they moved, and adds their number and
+// size to that node's entry in shares. It skips nodes that have no entry.
 func addOldCopies(shares map[string]nodeShare, dirs []api.Directory) {
 	for _, d := range dirs {
 		for _, old := range d.OldCopies {
@@ -168,7 +175,9 @@ func addOldCopies(shares map[string]nodeShare, dirs []api.Directory) {
 	}
 }
 
-// distribution counts the directories that are mapped to each node, sorted by node name.
+// distribution counts the primaries and replicas that are assigned to each node, and returns the nodes sorted by name.
+// instances are the services that run at the site. A node counts as dead if one of its directories needs a service that
+// does not run there.
 func distribution(dirs []api.Directory, instances []api.Instance) []nodeShare {
 	type instance struct{ node, service string }
 	byNode := map[string]nodeShare{}
@@ -311,7 +320,9 @@ is left out.`,
 	}
 }
 
-// daemonsOf combines the site's map with the nodes' reports. It omits nodes that have not reported yet.
+// daemonsOf returns the rows of `mirror daemons`: each node with its services, its number of directories, and how often
+// their replication has failed and recovered. m describes the site, and reports are the answers of the nodes' services.
+// A node that has not reported yet is omitted, unless one of its services hangs.
 func daemonsOf(m overview.Map, reports overview.Reports) []daemon {
 	daemons := []daemon{}
 	counts := countsOf(m.Directories, reports)
@@ -341,7 +352,8 @@ func daemonsOf(m overview.Map, reports overview.Reports) []daemon {
 // nodePool identifies a pool on a node.
 type nodePool struct{ node, pool string }
 
-// countsOf sums the nodes' reports by node and pool.
+// countsOf returns, for each node and pool, the number of directories that the node has reported, and how often their
+// replication has failed and recovered.
 func countsOf(dirs []api.Directory, reports overview.Reports) map[nodePool]daemonCounts {
 	counts := map[nodePool]daemonCounts{}
 	for _, d := range dirs {
@@ -357,7 +369,9 @@ func countsOf(dirs []api.Directory, reports overview.Reports) map[nodePool]daemo
 	return counts
 }
 
-// addPools fills in the node's pools and their totals.
+// addPools adds to a node's entry in `mirror daemons` each pool that is mirrored or has directories at that node, with
+// the pool's peers and its counts of directories, failures and recoveries. It also adds those counts to the node's
+// totals.
 func (d *daemon) addPools(m overview.Map, counts map[nodePool]daemonCounts) {
 	for _, p := range m.Pools {
 		at := daemonPool{Pool: p.Pool, daemonCounts: counts[nodePool{d.Node, p.Pool}], Peers: []api.Peer{}}

@@ -65,6 +65,8 @@ type planFlags struct {
 	ignoreProblems bool
 }
 
+// define adds --plan and its related flags to cmd, which is `failover` or `failback`. It also sets the check of the
+// arguments: with a recovery plan the argument is optional, and without a plan the related flags are refused.
 func (f *planFlags) define(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.file, "plan", "", "the `file` of a recovery plan: move its guests too")
 	cmd.Flags().BoolVar(&f.ignoreProblems, "ignore-problems", false, "with --plan: stop the guests although some may not start here")
@@ -84,7 +86,9 @@ func (f *planFlags) define(cmd *cobra.Command) {
 	}
 }
 
-// read returns the scope of a move, and its plan if it has one. It gives the guests of --only their full names.
+// read returns the directories that a fail-over or a fail-back is to move, and the recovery plan of --plan, or nil if
+// there is none. With a plan, the argument is optional and selects a part of the plan. read then also replaces the
+// guests' names in f.Only (--only) with the full names of their directories.
 func (f *moveFlags) read(args []string) (scope admin.Scope, p *plan.Plan, err error) {
 	if f.file == "" {
 		scope, err = admin.ParsePoolScope(args[0])
@@ -111,8 +115,9 @@ func (f *moveFlags) read(args []string) (scope admin.Scope, p *plan.Plan, err er
 	return scope, p, nil
 }
 
-// noteGuests adds a remark to r for each directory that a move without a plan has brought here although it holds a guest.
-// It waits only briefly, because the remark is only advice.
+// noteGuests is called after a fail-over without a recovery plan, which moves disks but starts no guests. For each
+// moved directory that holds a guest, it adds a remark to r that says how to move the guest too. It waits only briefly
+// for the site, because the remark is only advice.
 func noteGuests(ctx context.Context, here *admin.Client, r *failover.Report) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
@@ -128,7 +133,10 @@ func noteGuests(ctx context.Context, here *admin.Client, r *failover.Report) {
 	}
 }
 
-// moveGuests is [cli.move] with a recovery plan.
+// moveGuests carries out a fail-over or a fail-back with the recovery plan p. It stops the plan's guests where they
+// run, moves their directories, starts the guests here, and prints the result. It first prints the planned steps, and
+// asks for confirmation if they are dangerous. In a dry run, or if the checks refuse the fail-over, it only prints the
+// steps and the guests' problems.
 func (c *cli) moveGuests(
 	ctx context.Context, directories *failover.Move, p *plan.Plan, others otherSites, f *moveFlags, progress *term.Progress,
 ) error {
@@ -150,7 +158,8 @@ func (c *cli) moveGuests(
 		return err
 	}
 	if f.DryRun || intended.Refused() {
-		type ofDirectories = failover.Plan // a name that leaves the key "plan" to the recovery plan
+		// The alias keeps the embedded field from being named Plan, which is the name for the recovery plan.
+		type ofDirectories = failover.Plan
 		result := struct {
 			ofDirectories
 			plan.Readiness
@@ -189,8 +198,9 @@ func (c *cli) moveGuests(
 	return cmp.Or(failure, err)
 }
 
-// printStep prints a finished step of a plan, with the output of its program. It does not complete the commands in that
-// text as it would in advice, because a program's output is only text.
+// printStep prints a finished step of a recovery plan, with the output of the program that the step ran. Other messages
+// get flags added to the tidemark commands that they quote. This text is printed unchanged, because a program's output
+// is not advice from Tidemark.
 func (c *cli) printStep(s plan.Step) {
 	if c.JSON() {
 		return
@@ -202,8 +212,9 @@ func (c *cli) printStep(s plan.Step) {
 	c.Print(text)
 }
 
-// readinessRows prints a plan's guests with their warnings and problems. It gives no all-clear for a move that is refused,
-// whose guests may not have been checked.
+// readinessRows prints the guests of a recovery plan, with the warnings and the problems that could keep them from
+// starting at this site. refused says that the fail-over has been refused. The guests may then not have been checked,
+// so readinessRows does not claim that they have no problems.
 func readinessRows(t *term.Table, r plan.Readiness, refused bool) {
 	t.Row("GUEST", "GROUP", "HYPERVISOR", "MEMORY", "DATA AGE", "UP WHEN")
 	for _, g := range r.Guests {

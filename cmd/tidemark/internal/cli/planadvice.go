@@ -17,9 +17,13 @@ import (
 // planFiles matches the plans of tidemark-drill@.service.
 const planFiles = "/etc/tidemark/plans/*ml"
 
-// drilledLink returns the path of the link to the file from which this user last drilled a plan with that result, or ""
-// if the user has no home. The link is kept here and not at the site: a plan names programs to run, so a key for drills
-// must not be able to choose the file in a command that an operator pastes.
+// drilledLink returns the path of a symbolic link that remembers the file of the named recovery plan, or "" if the user
+// has no home folder. One link points to the file of this user's last passed drill, and another to the file of the last
+// failed drill. The parameter passed selects between them.
+//
+// `status` puts the file into the commands that it suggests, and a plan names programs to run. If the site stored the
+// path, the holder of a key for drills could choose the programs that an operator runs. The link is therefore kept on
+// this machine.
 func drilledLink(name string, passed bool) string {
 	home := contexts.UserStore().Home
 	if home == "" {
@@ -32,7 +36,9 @@ func drilledLink(name string, passed bool) string {
 	return filepath.Join(home, "tidemark", "drilled", url.PathEscape(name)+suffix)
 }
 
-// rememberDrilled points the link of [drilledLink] at file. It ignores failures, because only advice depends on the link.
+// rememberDrilled records on this machine that the named recovery plan was drilled from file, so that `status` can
+// suggest that file for a fail-over (see [drilledLink]). It ignores failures, because only advice depends on the
+// record.
 func rememberDrilled(name, file string, passed bool) {
 	link := drilledLink(name, passed)
 	if link == "" {
@@ -44,8 +50,9 @@ func rememberDrilled(name, file string, passed bool) {
 	}
 }
 
-// drilledPlans finds and reads the files of a site's drilled plans on this machine. For each plan it tries the file of the
-// last passed drill, then planFiles, and last the file of a failed drill, which may be an experiment. That file is still
+// drilledPlans finds and reads, on this machine, the file of each recovery plan that the site has drilled. It leaves
+// out plans whose file it cannot find. For each plan, it tries the file of the last passed drill, and then the files in
+// /etc/tidemark/plans. The file of a failed drill comes last, because it may be an experiment. That file is still
 // better than none, because a fail-over without a plan starts no guest.
 func drilledPlans(drills []api.PlanDrills) (plans []*plan.Plan) {
 	for _, d := range drills {
@@ -66,9 +73,10 @@ func drilledPlans(drills []api.PlanDrills) (plans []*plan.Plan) {
 	return plans
 }
 
-// offerPlans adds --plan FILE to the failover and failback commands that a status is about to print, which would otherwise
-// move only the disks. The drills of a peer on this machine count too, because the plan that the standby drills also
-// serves for the failback.
+// offerPlans adds --plan FILE to the failover and failback commands that `status` is about to suggest. Without a
+// recovery plan, those commands move only the disks and not the guests. It offers the plans that this site has drilled.
+// If a peer site runs on this machine, it also offers that peer's plans, because the plan that the peer drills for a
+// fail-over also serves for the fail-back. It prints a note if a plan's last drill failed, or if no plan is found.
 func (c *cli) offerPlans(ctx context.Context, s siteStatus) {
 	moves := s.steps.MovedScopes()
 	if len(moves) == 0 {

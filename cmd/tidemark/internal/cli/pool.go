@@ -108,7 +108,8 @@ func poolRows(t *term.Table, pools ...api.Pool) {
 	}
 }
 
-// scrubEveryText formats a pool's scrub interval as its flag takes it. An earlier release sends none, and never scrubs.
+// scrubEveryText formats a pool's scrub interval as --scrub-every accepts it. seconds is nil if the site runs an
+// earlier release, which never scrubs.
 func scrubEveryText(seconds *float64) string {
 	const day = 24 * 60 * 60
 	switch {

@@ -62,6 +62,8 @@ after the point. EXPIRES IN counts only the time during which the node runs.`,
 // namesShownMax is how many removed images and snapshots a row names.
 const namesShownMax = 4
 
+// retainedRows prints the table of `mirror retained`, with a row for each past state that a replica keeps in its vault.
+// The column LAST WITH names the images and snapshots that were removed after that state.
 func retainedRows(t *term.Table, points []api.RetainedPoint) {
 	t.Row("POSITION", "TIME", "MARK", "IMAGES", "SNAPSHOTS", "NODE", "EXPIRES IN", "LAST WITH")
 	for _, p := range points {
@@ -83,8 +85,9 @@ func retainedRows(t *term.Table, points []api.RetainedPoint) {
 	}
 }
 
-// awaitRetention waits until a replica has its first point, for at most half of --timeout, and says what is not
-// protected yet.
+// awaitRetention follows `mirror set --retain`, which makes a replica keep its past states in a vault. It waits, for at
+// most half of --timeout, until the replica has stored its first such state, called a point. If that does not happen,
+// or if the directory is primary here, it prints a note that the directory is not protected yet.
 func (c *cli) awaitRetention(ctx context.Context, s *admin.Client, d api.Directory) {
 	if d.Role == events.Master {
 		c.Infof("%s is primary here: this counts once it is a replica; to protect it now, set it at a replica's site", d.Name)

@@ -95,8 +95,8 @@ directory, which holds the images named POOL/IMAGE. POOL/TREE/... is a tree.
 	return cmd
 }
 
-// changeRoles returns the command function that changes the role of one directory, or of all directories of a tree that
-// have the other role.
+// changeRoles returns the run function of `mirror promote` or `mirror demote`, as v describes it. That function changes
+// the role of one directory, or of each directory in a pool or a tree that does not have the new role yet.
 func (c *cli) changeRoles(v *roleCommand) func(*cobra.Command, []string) error {
 	return c.request(named(admin.ParsePoolScope, func(ctx context.Context, s *admin.Client, scope admin.Scope, _ []string) error {
 		if scope.Tree {
@@ -110,8 +110,9 @@ func (c *cli) changeRoles(v *roleCommand) func(*cobra.Command, []string) error {
 	}))
 }
 
-// changeTreeRoles changes all directories of a tree that lack the new role, several at a time. It continues after a
-// failure, and returns an error that counts the failures and wraps the first.
+// changeTreeRoles promotes or demotes, as v says, each directory in a pool or a tree that does not have the new role
+// yet. It changes several directories at a time, and prints the results. It continues after a failure, and returns an
+// error that counts the failures and wraps the first.
 func (c *cli) changeTreeRoles(ctx context.Context, s *admin.Client, v *roleCommand, scope admin.Scope) error {
 	all, err := api.DirectoryList.Call(ctx, s, api.PoolFilter{Pool: scope.Pool})
 	if err != nil {
@@ -167,7 +168,8 @@ func (c *cli) changeTreeRoles(ctx context.Context, s *admin.Client, v *roleComma
 	return err
 }
 
-// withoutEnded leaves out the ended replicas, and says so. Reviving one is a choice about that directory alone.
+// withoutEnded returns dirs without the ended replicas, whose primary has removed the directory, and prints a note that
+// names them. Promoting such a replica would bring a removed directory back, so the user has to name it explicitly.
 func (c *cli) withoutEnded(dirs []api.Directory) (living []api.Directory) {
 	var ended []string
 	for _, d := range dirs {
@@ -199,9 +201,9 @@ func withoutSuccessor(scope admin.Scope, changes []roleChange) []string {
 		overview.Some(names, leftOutShown), hints.Words("failover", scope.String()))}
 }
 
-// notPromoted warns of the peers' directories in a scope that a promotion has left out, because this site has no replica
-// of them or no site is their primary. here lists this site's directories. complete is false if the peers could not be
-// listed.
+// notPromoted returns warnings about the directories in a scope that are still not primary here after `mirror promote`,
+// because this site has no replica of them or because no site is their primary. here lists this site's directories, and
+// peers lists those of the other sites. complete is false if the other sites' directories could not be listed.
 func notPromoted(scope admin.Scope, here []api.Directory, peers api.Available, complete bool) (warnings []string) {
 	bySite := map[string][]string{} // by their primary site, or "" for none
 	for _, row := range peers.Directories {
@@ -232,7 +234,7 @@ func notPromoted(scope admin.Scope, here []api.Directory, peers api.Available, c
 	return warnings
 }
 
-// changeRole changes the role of one directory and prints the notes about it.
+// changeRole promotes or demotes one directory, as v says, and prints the notes for the operator about that change.
 func (c *cli) changeRole(ctx context.Context, s *admin.Client, v *roleCommand, name events.DirectoryName) (roleChange, error) {
 	change, err := v.change(ctx, s, name)
 	if err == nil && v.notes != nil {
@@ -249,8 +251,9 @@ func roleRows(t *term.Table, changes []roleChange) {
 	directoryRows(t, dirs...)
 }
 
-// reportTreeRoles prints how many of a tree's directories were changed. If any failed, it returns an error with the
-// failures' common code, or with Internal if their codes differ.
+// reportTreeRoles prints how many directories of a pool or a tree were promoted or demoted. errs has an element for
+// each directory, which is nil for a success. If any failed, reportTreeRoles returns an error with the failures' common
+// code, or with fault.Internal if their codes differ.
 func (c *cli) reportTreeRoles(v *roleCommand, scope admin.Scope, errs []error) error {
 	var first error
 	failed := 0

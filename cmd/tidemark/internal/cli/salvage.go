@@ -22,7 +22,8 @@ func newSalvage(c *cli) *cobra.Command {
 	return group("salvage", "Take images out of a stopped node's data folder", newSalvageList(c), newSalvageExport(c))
 }
 
-// inFolder gives a command the flags of o, and runs f with the data folder that its first argument names.
+// inFolder sets cmd up as a `salvage` command, which reads the data folder of a stopped node. It adds the flags that
+// fill o, and makes cmd open the folder that its first argument names and call f with it.
 func (c *cli) inFolder(cmd *cobra.Command, o *salvage.Options, f func(context.Context, *salvage.Folder, []string) error) *cobra.Command {
 	cmd.Flags().BoolVar(&o.Replay, "replay", false, "at a replica, also take the writes in its journal, even delayed ones")
 	cmd.Flags().BoolVar(&o.AllowOlder, "allow-older", false, "accept a whole image although another node, or a replica's journal, may have later writes")
@@ -128,7 +129,9 @@ If the file may be wrong or old, the command keeps it, says why, and exits with 
 	})
 }
 
-// salvagedName parses the name of an image. For a part of a guest, its directory will do.
+// salvagedName parses the name of the image that `salvage export` is to read. part is the value of --guest. If it is
+// not empty, a part of a guest's stored record is wanted. text may then name just the guest's directory, and the result
+// names the image in that directory that holds the record.
 func salvagedName(text, part string) (events.ImageName, error) {
 	if part == "" {
 		return events.ParseImage(text)

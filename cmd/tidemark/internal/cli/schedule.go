@@ -31,7 +31,8 @@ func newSchedule(c *cli) *cobra.Command {
 		newScheduleCreate(c), newScheduleList(c), newScheduleRun(c), newScheduleRemove(c))
 }
 
-// requestSchedule is [cli.request] for a command whose arguments are a directory or a tree, and a schedule.
+// requestSchedule returns the run function of a command whose first argument is a directory or a tree, and whose second
+// is the name of a schedule. That function validates both and calls f, with a deadline of --timeout.
 func (c *cli) requestSchedule(
 	f func(ctx context.Context, s *admin.Client, scope admin.Scope, name string) error,
 ) func(*cobra.Command, []string) error {
@@ -65,7 +66,9 @@ func (k *keepCount) String() string { return strconv.FormatUint(uint64(*k), 10) 
 // Type names the value in the help.
 func (*keepCount) Type() string { return "count" }
 
-// keepFlags gives a command the flags of a retention. Their names begin with prefix, and what is the thing kept.
+// keepFlags gives cmd the flags that say how many snapshots or backups a schedule keeps, such as --keep-last and
+// --keep-daily. The flags' names begin with prefix, and their values go into keep. The parameter what is the word for
+// the help texts: "snapshot" or "backup".
 func keepFlags(cmd *cobra.Command, prefix, what string, keep *events.KeepCounts) {
 	f := cmd.Flags()
 	f.Var((*keepCount)(&keep.Last), prefix+"last", "keep this many of the newest "+what+"s")
@@ -135,7 +138,8 @@ without snapshots. backup restore --at and backup serve open each such moment.`,
 	return cmd
 }
 
-// continuousFlags gives a command the flags of a continuous backup. set checks them, and adds them to some settings.
+// continuousFlags gives cmd the flags of a continuous backup, which ships the changed blocks to a repository at short
+// intervals. The returned function validates those flags, and stores them in a schedule's backup settings.
 func continuousFlags(cmd *cobra.Command) (set func(*events.BackupSettings) error) {
 	const keepDefault = 24 * time.Hour
 	var every, keep time.Duration
@@ -158,7 +162,9 @@ func continuousFlags(cmd *cobra.Command) (set func(*events.BackupSettings) error
 	}
 }
 
-// createSchedule creates a schedule of any kind, and warns of the protection that ends with the one that it replaces.
+// createSchedule carries out `schedule create` for a primary directory, a replica or a tree of directories. The new
+// schedule may replace an old schedule of the same name. createSchedule then warns of each thing that only the old
+// schedule did, such as making backups.
 func createSchedule(ctx context.Context, c *cli, s *admin.Client, scope admin.Scope, r api.ScheduleCreateRequest) error {
 	atReplica := false
 	if !scope.Tree && r.Settings.Backup.Repo != "" {
@@ -195,8 +201,9 @@ func createSchedule(ctx context.Context, c *cli, s *admin.Client, scope admin.Sc
 // inheritedTimeout keeps a directory that hangs from using up the time in which its tree is to get a schedule.
 const inheritedTimeout = 3 * time.Second
 
-// replacedSchedule returns the schedule whose place a new one takes, which is zero if there is none. For a tree, that
-// may be the schedule of a tree around it.
+// replacedSchedule returns the existing schedule of the same name that the new schedule r replaces in a scope, or the
+// zero value if there is none. atReplica says that the scope is a replica, whose own schedules only make backups. If
+// the scope is a tree of directories, the replaced schedule may be that of an enclosing tree.
 func replacedSchedule(
 	ctx context.Context, s *admin.Client, scope admin.Scope, r api.ScheduleCreateRequest, atReplica bool,
 ) (was api.Schedule, err error) {
@@ -224,7 +231,8 @@ func replacedSchedule(
 		return was, err
 	}
 
-	// The tree's directories may have brought more protection from another site.
+	// A directory that has moved here may have brought a schedule of that name that protects more than the tree's.
+	// The new schedule replaces that one too, so merge its settings into the result.
 	ctx, cancel := context.WithTimeout(ctx, inheritedTimeout)
 	defer cancel()
 	all, _, _ = s.Schedules(ctx, scope) // the creation reports what is wrong
@@ -237,7 +245,9 @@ func replacedSchedule(
 	return was, nil
 }
 
-// endedProtection returns a warning for each thing that the schedule was has done, and that its replacement r does not do.
+// endedProtection compares an old schedule, the parameter was, with the request r that replaces it. It returns a
+// warning for each protection that the new schedule drops or weakens: backups, their verification, continuous backups,
+// or frozen snapshots.
 func endedProtection(was api.Schedule, r api.ScheduleCreateRequest) (warnings []string) {
 	verb := "will"
 	if r.DryRun {
@@ -293,7 +303,9 @@ func callSchedule[Body any](
 	return c.Show(result, func(t *term.Table) { rows(t, result) })
 }
 
-// createSiteSchedule asks policy to store a schedule of the site.
+// createSiteSchedule asks the policy service to store a schedule that belongs to this site, and does not move with a
+// directory's primary. That is the schedule of a tree of directories, or the backup schedule of a replica. The result
+// includes the time of the schedule's next run.
 func createSiteSchedule(ctx context.Context, s *admin.Client, scope admin.Scope, r api.ScheduleCreateRequest) (api.ScheduleResult, error) {
 	request := api.TreeScheduleCreateRequest{DirectoryName: scope.DirectoryName, ScheduleCreateRequest: r, OfDirectory: !scope.Tree}
 	made, err := api.TreeScheduleCreate.Call(ctx, s, request)
@@ -303,7 +315,9 @@ func createSiteSchedule(ctx context.Context, s *admin.Client, scope admin.Scope,
 	return api.ScheduleResult{Schedule: made, DryRun: r.DryRun, Removed: []string{}}, err
 }
 
-// createReplicaSchedule creates a schedule that only makes backups. The replica's host checks it first.
+// createReplicaSchedule creates a schedule for a replica, and prints it. A replica takes no snapshots, so the schedule
+// only makes backups. The policy service stores the schedule, but the replica's host first checks the settings in a dry
+// run.
 func createReplicaSchedule(ctx context.Context, c *cli, s *admin.Client, replica admin.Scope, r api.ScheduleCreateRequest) error {
 	if r.Settings.Freeze || r.Settings.KeepCounts != (events.KeepCounts{}) {
 		c.Warn("a replica takes no snapshots, so --freeze and --keep-... are ignored; --backup-keep-... is for its backups")
@@ -332,8 +346,8 @@ func createReplicaSchedule(ctx context.Context, c *cli, s *admin.Client, replica
 	return c.Show(result, func(t *term.Table) { scheduleResultRows(t, result) })
 }
 
-// createTreeSchedule creates the schedule of a tree, and waits until its directories have it. A dry run instead collects
-// from the directories what the schedule would remove.
+// createTreeSchedule creates a schedule for all directories at and below a path, waits until those directories have it,
+// and prints it. A dry run instead asks the directories which snapshots and backups the schedule would remove.
 func createTreeSchedule(ctx context.Context, c *cli, s *admin.Client, tree admin.Scope, r api.ScheduleCreateRequest) error {
 	result, err := createSiteSchedule(ctx, s, tree, r)
 	if err != nil {
@@ -424,8 +438,8 @@ replica backs up the newest snapshot, unless it has done so already.`,
 	return cmd
 }
 
-// showTreeRun prints the runs in a tree's directories, and returns an error if one has failed. A directory without
-// images has nothing to do.
+// showTreeRun prints the results of `schedule run` in the directories of a tree, and returns an error if a run has
+// failed. A directory without images answers with fault.NotFound. It has nothing to do, so that causes only a warning.
 func showTreeRun(c *cli, answers []admin.Answer[api.ScheduleResult]) error {
 	var results []api.ScheduleResult
 	var failed []error
@@ -519,7 +533,8 @@ func scheduleRows(t *term.Table, all ...api.Schedule) {
 	}
 }
 
-// coverageLines says which images some backups omit, and when they were verified. Each line begins with subject.
+// coverageLines prints which images a schedule's backups omit, and when those backups were last verified. Each line
+// begins with subject, a phrase that names the backups.
 func coverageLines(t *term.Table, subject string, c api.BackupCoverage) {
 	if len(c.OmittedLocal) > 0 {
 		t.Message(subject + "omit local images: " + strings.Join(c.OmittedLocal, ", "))
@@ -556,7 +571,8 @@ func nextText(s api.Schedule) string {
 	return s.Next.Time().Format(time.RFC3339)
 }
 
-// scheduleResultRows prints schedules, and what they have taken and removed or, in a dry run, would.
+// scheduleResultRows prints a table of schedules. Below it come the snapshots that the schedules have taken or are
+// backing up, and the snapshots and backups that they have removed. For a dry run, those lines say what would happen.
 func scheduleResultRows(t *term.Table, results ...api.ScheduleResult) {
 	all := lists.Map(results, func(r api.ScheduleResult) api.Schedule { return r.Schedule })
 	scheduleRows(t, all...)
@@ -595,7 +611,8 @@ func scheduleResultRows(t *term.Table, results ...api.ScheduleResult) {
 	}
 }
 
-// scheduleRunRows is [scheduleResultRows] for runs, which may have had nothing to do.
+// scheduleRunRows prints the results of `schedule run`, as [scheduleResultRows] does. It adds a line for each replica
+// that had no new snapshot to back up.
 func scheduleRunRows(t *term.Table, results ...api.ScheduleResult) {
 	scheduleResultRows(t, results...)
 	for _, r := range results {

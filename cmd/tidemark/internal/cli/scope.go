@@ -36,7 +36,8 @@ const (
 	questionNamesMax = 20
 )
 
-// treeRun is one command for the directories of a tree.
+// treeRun is one command that runs for each directory of a tree. A tree, written POOL/TREE/..., is all directories at
+// and below a path.
 type treeRun struct {
 	scope   admin.Scope
 	site    *admin.Client
@@ -76,7 +77,9 @@ func commandName(cmd *cobra.Command) string {
 	return strings.TrimPrefix(cmd.CommandPath(), "tidemark ")
 }
 
-// addScopes makes each command treat a tree as its rule says.
+// addScopes lets commands that are written for one directory accept a tree, POOL/TREE/..., which means all directories
+// at and below a path. A command in [treeRules] is wrapped so that it runs once for each directory of the tree. A
+// command in [treeRefusals] rejects a tree, with the reason. addScopes also explains trees in the commands' help.
 func (c *cli) addScopes(root *cobra.Command) {
 	rules := treeRules()
 	refusals := treeRefusals()
@@ -123,7 +126,9 @@ func refuseTree(why string) cobra.PositionalArgs {
 	}
 }
 
-// explainBarePool names POOL/... in the error of a command that got POOL alone, if the pool has no root directory.
+// explainBarePool adds a hint to err, the error of a command whose argument was arg. A pool's name alone means the
+// pool's root directory. If the command has failed because the pool has no root directory, the user probably meant all
+// of its directories, so the hint suggests POOL/... instead. Any other error is returned unchanged.
 func (c *cli) explainBarePool(ctx context.Context, arg string, err error) error {
 	if fault.CodeOf(err) != fault.NotFound || strings.Contains(arg, "/") {
 		return err
@@ -141,7 +146,9 @@ func (c *cli) explainBarePool(ctx context.Context, arg string, err error) error 
 	return fmt.Errorf("%w; for all directories of the pool, write %s", err, hints.Words(pool+"/..."+snapshot))
 }
 
-// adapt turns the flags and arguments that were given for the tree into those for this directory.
+// adapt prepares the run of a command for m, one directory of the tree that the user has named. It returns args with
+// the tree replaced by that directory. It also adjusts this run's flags: it turns on the flag that m.implied names, if
+// any, and copies each point in time from the command for the whole tree.
 func (m *treeMember) adapt(flags *pflag.FlagSet, args []string) []string {
 	if m.implied != "" {
 		_ = flags.Set(m.implied, "true") // the rule names a boolean flag of its command
@@ -156,12 +163,15 @@ func (m *treeMember) adapt(flags *pflag.FlagSet, args []string) []string {
 
 	tree, _, _ := strings.Cut(args[0], "@")
 	snapshot := args[0][len(tree):] // "@NAME", or empty
-	// The slash tells the directory from an image of the same name, and one that is named "..." from a tree.
+	// The trailing slash keeps the directory from being taken for an image of the same name or, if it is named "...",
+	// for a tree.
 	directory := strings.TrimSuffix(m.Name, "/") + "/"
 	return append([]string{directory + snapshot}, args[1:]...)
 }
 
-// runTree runs the command for each directory of a tree to which it applies, and goes on after a failure.
+// runTree runs a command once for each directory of the tree arg (POOL/TREE/...), and prints one report. rule says
+// which directories the command skips, and whether the user has to confirm. A failure in one directory does not stop
+// the others.
 func (c *cli) runTree(ctx context.Context, r *treeRun, rule treeRule, arg string) (err error) {
 	tree, _, _ := strings.Cut(arg, "@")
 	if r.scope, err = admin.ParseScope(tree); err != nil {
@@ -186,7 +196,9 @@ func (c *cli) runTree(ctx context.Context, r *treeRun, rule treeRule, arg string
 	return c.reportTree(r, rule)
 }
 
-// confirmTree asks the rule's question once, and says what each directory would lose.
+// confirmTree asks the user once to confirm a destructive command for all directories of a tree. It first lists the
+// directories, and what each would lose. It returns nil without asking if the command's rule has no question, if no
+// directory is affected, or if the user is not asked at all, as in a script.
 func (c *cli) confirmTree(ctx context.Context, r *treeRun, rule treeRule) error {
 	chosen := slices.DeleteFunc(r.chosen(), func(m *treeMember) bool { return m.err != nil })
 	if rule.question == "" || len(chosen) == 0 || !c.asks() {
@@ -212,7 +224,8 @@ func (c *cli) confirmTree(ctx context.Context, r *treeRun, rule treeRule) error 
 	return c.confirm(ctx, fmt.Sprintf(rule.question, directoriesText(len(chosen))), lines...)
 }
 
-// chooseMembers lists the tree's directories, and marks those that the command skips. It changes nothing at the site.
+// chooseMembers lists the directories of the tree that a command is to run for, and stores them in r.members. It marks
+// the directories that the command's rule skips, for example because of their role. It changes nothing at the site.
 func (c *cli) chooseMembers(ctx context.Context, r *treeRun, rule treeRule) error {
 	listCtx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
@@ -240,7 +253,9 @@ func (c *cli) chooseMembers(ctx context.Context, r *treeRun, rule treeRule) erro
 	return ctx.Err()
 }
 
-// runMembers runs the command line for each chosen directory. After an interrupt it starts no more.
+// runMembers runs the user's command line once for each directory of the tree that is not skipped, several at a time.
+// It records the output and the error of each run in the directory's [treeMember], for one report at the end. After an
+// interrupt, it starts no more runs.
 func (c *cli) runMembers(ctx context.Context, r *treeRun, rule treeRule) {
 	chosen := r.chosen()
 	bar := c.Progress()

@@ -49,7 +49,9 @@ func (m *treeMember) item() treeItem {
 	return item
 }
 
-// reportTree prints one table or array and each message once, and returns the error of the whole command.
+// reportTree prints the results of a command that has run once for each directory of a tree, as one table or one JSON
+// array. A message that several directories share is printed once. It returns an error if the command has failed for a
+// directory, or if no directory has the role that the command needs.
 func (c *cli) reportTree(r *treeRun, rule treeRule) error {
 	if len(r.members) == 0 {
 		return c.Show([]treeItem{}, func(*term.Table) {})
@@ -58,7 +60,7 @@ func (c *cli) reportTree(r *treeRun, rule treeRule) error {
 	allHave := func(code fault.Code) bool {
 		return len(chosen) > 0 && !slices.ContainsFunc(chosen, func(m *treeMember) bool { return fault.CodeOf(m.err) != code })
 	}
-	if allHave(fault.Usage) { // the command line is wrong, and not a directory
+	if allHave(fault.Usage) { // the mistake is in the command line, so report it only once
 		return chosen[0].err
 	}
 
@@ -93,12 +95,13 @@ func (c *cli) reportTree(r *treeRun, rule treeRule) error {
 		c.Warn("nothing was done: every directory of " + r.scope.String() + " is skipped")
 		return nil
 	}
-	// This is probably the wrong site.
+	// No directory has the role that the command needs, so the user has probably sent it to the wrong site.
 	return fault.New(fault.Busy, "nothing was done: every directory of %s is a %s here", r.scope, overview.RoleName(r.members[0].Role))
 }
 
-// treeError returns an error that counts the failures and has the first, and prints the others. Its code is the
-// failures' common one, or Internal if their exit codes differ.
+// treeError returns the error of a command that has run for many directories, or nil if it has failed for none. items
+// has the outcome for each directory. The error counts the failures and quotes the first, and treeError prints the
+// other failures. The error's code is that of the first failure, or fault.Internal if the failures' exit codes differ.
 func (c *cli) treeError(scope string, items []treeItem) error {
 	var failures alikeMessages
 	var code fault.Code
@@ -133,7 +136,8 @@ type alikeGroup struct {
 	directories []string
 }
 
-// add adds messages about a directory, except for empty ones.
+// add records messages about a directory, and skips empty messages. Messages that differ only in the name of their
+// directory are put into one group, which is later printed as one line.
 func (a *alikeMessages) add(directory string, texts ...string) {
 	if a.byPattern == nil {
 		a.byPattern = map[string]*alikeGroup{}
@@ -153,7 +157,9 @@ func (a *alikeMessages) add(directory string, texts ...string) {
 	}
 }
 
-// lines returns one line for each group. The names come first, because a message may end in a command.
+// lines returns one line for each group of messages that differ only in their directory's name. A line has prefix, the
+// names of the directories, and then the message. The message comes last, because it may end in a command that the user
+// copies.
 func (a *alikeMessages) lines(prefix string) []string {
 	return lists.Map(a.groups, func(g *alikeGroup) string {
 		names := g.directories[0]
@@ -166,8 +172,9 @@ func (a *alikeMessages) lines(prefix string) []string {
 	})
 }
 
-// briefCells returns what a tree's table shows of a command's output for one directory. That is the command's first table,
-// or a summary for the kinds of result whose table has details.
+// briefCells returns the cells that one directory contributes to the combined table of a command that ran for a tree of
+// directories. output is what the command has recorded for that directory. The cells are usually the command's own
+// first table. For results whose own table is too detailed, such as a job or a verification, they are a summary.
 func (rule treeRule) briefCells(output term.Record) [][]string {
 	brief := term.Cells(func(t *term.Table) {
 		switch r := output.Result.(type) {

@@ -25,6 +25,7 @@ const (
 	resyncEnded     = "its primary has removed it"
 )
 
+// resyncRule returns the rule by which `mirror resync` runs for each directory of a tree.
 func resyncRule() treeRule {
 	return treeRule{
 		plan:     planTreeResync,
@@ -38,8 +39,11 @@ With --only too, it takes just the listed directories, even if they are newer he
 	}
 }
 
-// planTreeResync chooses the directories that need a resync. Resyncing the others would end a replica's delay, or make
-// the last good copy wait for a primary that is gone.
+// planTreeResync decides which directories of a tree `mirror resync` resyncs, and marks the others as skipped or
+// failed. It also records what each resync gives up, for the question that asks for confirmation.
+//
+// Only directories that need a resync are chosen. Resyncing a healthy replica would end the delay that it may be set to
+// keep. If its primary is gone, it would also make the last good copy wait for that primary.
 func planTreeResync(ctx context.Context, r *treeRun) error {
 	only, _ := r.flags.GetStringSlice("only") // the command defines it
 	if r.flags.Changed("only") && (len(only) == 0 || r.flag("from") == "") {
@@ -70,6 +74,7 @@ func planTreeResync(ctx context.Context, r *treeRun) error {
 	for _, m := range r.members {
 		state := states[m.Name]
 		m.skipped, m.err = choice.skip(state)
+		// For a tree, the discarded changes are kept as conflict images by default. A damaged copy cannot be kept.
 		if !r.flags.Changed("keep-refused") && !state.Broken {
 			m.implied = "keep-refused"
 		}
@@ -94,12 +99,15 @@ func planTreeResync(ctx context.Context, r *treeRun) error {
 	return nil
 }
 
-// isListed reports whether the value of --only has a directory.
+// isListed reports whether only, the value of --only, names the directory, with or without a trailing slash.
 func isListed(only []string, directory string) bool {
 	return slices.Contains(only, directory) || slices.Contains(only, directory+"/")
 }
 
-// planNamesakeResync chooses the directories that --from switches to another one. It never resolves a split brain.
+// planNamesakeResync decides which directories of a tree `mirror resync --from SITE` replaces with their namesakes at
+// SITE, and marks the others as skipped or failed. It chooses a directory only if SITE has an unrelated primary of the
+// same name, so it never resolves a split brain. only is the value of --only. If it is not empty, the directories that
+// it does not list are skipped.
 func planNamesakeResync(ctx context.Context, r *treeRun, only []string) {
 	from := r.flag("from")
 	kept := !r.flags.Changed("keep-refused") || r.flag("keep-refused") == "true"
@@ -120,7 +128,7 @@ func planNamesakeResync(ctx context.Context, r *treeRun, only []string) {
 			m.err = fault.New(fault.NotFound, "--from %.100q: this site follows no such site in pool %s", from, m.Pool)
 		case there.Error != "", there.Unserved:
 			m.err = fault.New(fault.NotReady, "which directory site %s has is not known: %s", from, cmp.Or(there.Error, "it is not open there"))
-		case !there.Other || there.Role != events.Master:
+		case !there.Other || there.Role != events.Master: // Other means that the peer's directory is a namesake
 			m.skipped = "site " + from + " has no unrelated primary of this name"
 		case m.Role == events.Master && r.flag("keep") == "":
 			m.skipped = resyncNeedsKeep
@@ -137,8 +145,9 @@ func planNamesakeResync(ctx context.Context, r *treeRun, only []string) {
 	})
 }
 
-// settledStates returns the states of a tree. It gives replicas that are starting a third of --timeout to compare their
-// histories with the primary's, as they do after a demotion.
+// settledStates returns the mirror state of each directory of a tree. A replica that has just started, as after a
+// demotion, has not yet compared its history with the primary's, so its state does not show whether it needs a resync.
+// settledStates waits up to a third of --timeout for such replicas.
 func settledStates(ctx context.Context, r *treeRun) ([]overview.Mirror, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.timeout)
 	defer cancel()
@@ -152,7 +161,8 @@ func settledStates(ctx context.Context, r *treeRun) ([]overview.Mirror, error) {
 	}
 }
 
-// isStarting reports whether a replica is stopped only because it has not heard its primary yet.
+// isStarting reports whether a replica is stopped only because it has not heard from its primary yet. That excludes a
+// replica that is paused, demoted, waiting in the queue of first syncs, or ended.
 func isStarting(m overview.Mirror) bool {
 	queued := m.Place != 0
 	hasOtherCause := m.Paused || m.Demoted || queued || m.Ended != nil
@@ -165,9 +175,10 @@ type resyncChoice struct {
 	mustKeep bool // the user has asked for conflict images
 }
 
-// skip says why a directory is not resynced, or returns "" if it is. It returns an error if the directory cannot be
-// resynced as asked, or if its need is not known. A demoted copy always counts, because a site that was just demoted may
-// not know of its split brain yet.
+// skip decides whether `mirror resync` of a tree leaves out one directory. It returns the reason for skipping the
+// directory, or "" if the directory is to be resynced. It returns an error if the directory cannot be resynced as
+// asked, or if it is not known whether a resync is needed. A demoted copy always counts as needing one, because a site
+// that was just demoted may not know of its split brain yet.
 func (c resyncChoice) skip(m overview.Mirror) (string, error) {
 	switch {
 	case m.Ended != nil, m.Ending:
@@ -186,8 +197,12 @@ func (c resyncChoice) skip(m overview.Mirror) (string, error) {
 	return resyncNotNeeded, nil
 }
 
-// checkOneDirection refuses to give up the older side of some split brains and the newer side of others. Skipping
-// the latter would not do: the same command would give them up when it is run again.
+// checkOneDirection guards the resync of a tree of directories, which discards this site's side of each split brain. It
+// returns an error if this site was promoted last in some of those split brains, and the other site in the rest. The
+// resync would then discard the newer side of some directories and the older side of others.
+//
+// Merely skipping the directories whose newer side is here would not be safe. If the user ran the same command again,
+// only those would be left, and it would discard their newer sides.
 func (c resyncChoice) checkOneDirection(all []overview.Mirror) error {
 	var hereLast, thereLast []string // the split brains, by the site that was promoted last
 	for _, m := range all {
@@ -207,7 +222,8 @@ func (c resyncChoice) checkOneDirection(all []overview.Mirror) error {
 		overview.Some(hereLast, alikeNamesMax), overview.Some(thereLast, alikeNamesMax))
 }
 
-// resyncStake says what the resync of a directory gives up.
+// resyncStake describes the changes that the resync of a directory gives up, for the question that asks for
+// confirmation. kept says that the resync saves those changes in conflict images.
 func resyncStake(m overview.Mirror, kept bool) string {
 	what := "whatever only this site has"
 	if m.Split != nil {
@@ -219,7 +235,7 @@ func resyncStake(m overview.Mirror, kept bool) string {
 	return "gives up " + what + " for good"
 }
 
-// promotedHereLast reports whether this site has the later promotion of a split brain.
+// promotedHereLast reports whether, in a split brain, this site was promoted more recently than the other site.
 func promotedHereLast(s *api.Split) bool {
 	last := func(side api.SplitSide) (at events.Instant) {
 		for _, tag := range side.Tags {
@@ -227,13 +243,16 @@ func promotedHereLast(s *api.Split) bool {
 				at = tag.At
 			}
 		}
-		return cmp.Or(side.Promoted, at) // releases up to 0.3.0 send only the first tags
+		// Releases up to 0.3.0 do not send the time of the promotion, but only a side's first tags.
+		return cmp.Or(side.Promoted, at)
 	}
 	return last(s.Ours) > last(s.Theirs)
 }
 
-// skipWithoutSuccessor says why a present or demoted primary is not resynced, or returns "" if another site has taken
-// over. If keep is not empty, only that site counts.
+// skipWithoutSuccessor decides whether the resync of a tree skips a directory that is primary here, or that was demoted
+// here. copies describes the peers' copies of that directory. It returns "" if another site has taken over as primary,
+// so that the resync can go ahead, and otherwise the reason for skipping. It returns an error if that depends on a site
+// that does not answer. keep is the value of --keep. If it is not empty, only that site counts.
 func skipWithoutSuccessor(copies []api.PeerCopy, keep string) (string, error) {
 	copies = slices.DeleteFunc(slices.Clone(copies), func(p api.PeerCopy) bool { return keep != "" && p.Site != keep })
 	takenOver := slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.Role == events.Master && !p.Other })
@@ -245,7 +264,7 @@ func skipWithoutSuccessor(copies []api.PeerCopy, keep string) (string, error) {
 		return "", fault.New(fault.NotReady, "whether site %s is its primary is not known: %s", silent.Site, silent.Error)
 	case keep == "":
 		return "no other site is its primary", nil
-	case len(copies) == 0: // the command says what is wrong with that name
+	case len(copies) == 0: // --keep names no peer: let the command run, so that it reports that
 		return "", nil
 	}
 	return "site " + keep + " is not its primary", nil

@@ -42,7 +42,8 @@ type treeRule struct {
 	help string
 }
 
-// treeRules returns the commands that run once for each directory of a tree.
+// treeRules returns, by command name, the commands that run once for each directory if their argument is a tree
+// (POOL/TREE/...). Each command's rule says which directories it skips, and whether the user has to confirm.
 func treeRules() map[string]treeRule {
 	const primary, replica = events.Master, events.Slave
 	openJob := treeRule{skip: skipWithoutOpenJob, help: "Jobs of images, and jobs that have ended, are left alone."}
@@ -95,7 +96,8 @@ func treeRules() map[string]treeRule {
 	}
 }
 
-// treeListings returns the commands that list the things of many directories anyway, so that a tree only selects.
+// treeListings returns the commands that list items from many directories even without an argument. For them, a tree
+// (POOL/TREE/...) is only a filter, and the command runs once.
 func treeListings() []string {
 	return []string{"df", "dir list", "image list", "job list", "mirror status", "mirror trash list"}
 }
@@ -110,7 +112,8 @@ func treeAware() []string {
 	}
 }
 
-// treeRefusals returns the commands that take a directory and no tree, with the reason.
+// treeRefusals returns the commands that take one directory and reject a tree (POOL/TREE/...), each with the reason
+// that its error gives.
 func treeRefusals() map[string]string {
 	return map[string]string{
 		"clone":           "each clone needs a name of its own",
@@ -138,7 +141,8 @@ const (
 	ownMomentHelp   = "Directories have separate journals, so they share no exact moment."
 )
 
-// helpText returns the paragraph on trees for a command with that usage line.
+// helpText returns the paragraph of a command's help that explains how it runs for a tree of directories. use is the
+// command's usage line.
 func (rule treeRule) helpText(use string) string {
 	which, snapshot := "directory", ""
 	if rule.role != "" {
@@ -151,12 +155,14 @@ func (rule treeRule) helpText(use string) string {
 		"POOL/..." + snapshot + " for the whole pool. --timeout then applies to each.\n" + rule.help)
 }
 
-// coversNew reports whether a run also applies to later directories, so that it needs none now.
+// coversNew reports whether the command was given --also-new, so that it also applies to directories that are later
+// added to the tree. The tree may then be empty now.
 func (rule treeRule) coversNew(r *treeRun) bool {
 	return rule.alsoNew != nil && r.flag("also-new") == "true"
 }
 
-// wrongRole says why a directory's role excludes it, or returns "".
+// wrongRole returns the reason for skipping a directory of a tree if the command is only for primaries or only for
+// replicas, and the directory has the other role. Otherwise it returns "".
 func (rule treeRule) wrongRole(d api.Directory) string {
 	if rule.role == "" || rule.role == d.Role {
 		return ""
@@ -164,7 +170,8 @@ func (rule treeRule) wrongRole(d api.Directory) string {
 	return "it is a " + overview.RoleName(d.Role) + " here"
 }
 
-// checkFlags refuses the flags and values that have a meaning only for one directory.
+// checkFlags validates the flags of a command whose argument is a tree of directories. It refuses the flags and values
+// that make sense only for one directory, such as a position in a journal.
 func (rule treeRule) checkFlags(flags *pflag.FlagSet) (err error) {
 	if flag, ok := lists.Find(rule.single, flags.Changed); ok {
 		return fault.New(fault.Usage, "--%s is about one directory: name that instead of a tree", flag)
@@ -177,8 +184,9 @@ func (rule treeRule) checkFlags(flags *pflag.FlagSet) (err error) {
 	return err
 }
 
-// planTreeRemoval marks as failed the directories for which policy would refuse --force, so that the question does not
-// name them.
+// planTreeRemoval prepares `dir remove` for a tree of directories. The policy service accepts --force only for clones.
+// With that flag, planTreeRemoval therefore marks every other directory as failed in advance, so that the question that
+// asks for confirmation does not name it.
 func planTreeRemoval(_ context.Context, r *treeRun) error {
 	for _, m := range r.chosen() {
 		if r.flag("force") == "true" && m.ClonedFrom == nil {
@@ -190,8 +198,11 @@ func planTreeRemoval(_ context.Context, r *treeRun) error {
 
 const skippedDrill = "it is a drill"
 
+// skipWithoutImages returns the reason for which a command for a tree skips the directory m if m has no images. It
+// returns "" if m has images, or if that is not certain.
 func skipWithoutImages(ctx context.Context, m *treeMember) string {
-	// A replica also has no images early in its first sync, and then the command must fail.
+	// A replica also has no images early in its first sync. The command must then fail rather than skip it, so only a
+	// replica that already follows its primary can be skipped.
 	host := m.run.site.HostOnce(m.Directory)
 	if m.Role == events.Slave {
 		if status, err := api.DirectoryStatus.Call(ctx, host, api.Nothing{}); err != nil || status.State != overview.Replaying {
@@ -211,8 +222,9 @@ func skipForBackup(ctx context.Context, m *treeMember) string {
 	return skipWithoutImages(ctx, m)
 }
 
-// skipWithoutJob skips a directory that has no job. It checks before the command runs, because for the command a job that
-// it cannot find is a failure.
+// skipWithoutJob returns the reason for which `job wait` for a tree skips the directory m if m has no job, and
+// otherwise "". The check comes before the command runs, because the command treats a job that it cannot find as a
+// failure.
 func skipWithoutJob(ctx context.Context, m *treeMember) string {
 	if err := api.JobInfo.Do(ctx, m.run.site.HostOnce(m.Directory), api.JobRequest{}); fault.CodeOf(err) == fault.NotFound {
 		return "it has no job"
@@ -228,6 +240,8 @@ func skipWithoutOpenJob(ctx context.Context, m *treeMember) string {
 	return ""
 }
 
+// skipWithoutOldCopy returns the reason for which `mirror discard` for a tree skips the directory m if m has left no
+// old copy at the node of --node, and otherwise "".
 func skipWithoutOldCopy(_ context.Context, m *treeMember) string {
 	node := m.run.flag("node")
 	if node != "" && !slices.ContainsFunc(m.OldCopies, func(old api.OldCopy) bool { return old.Node == node }) {
@@ -236,11 +250,15 @@ func skipWithoutOldCopy(_ context.Context, m *treeMember) string {
 	return ""
 }
 
-// skipUnmirrored keeps a tree's --synchronous from stopping the guests of a directory that is not mirrored at all.
+// skipUnmirrored returns the reason for which `mirror set` for a tree skips the directory m, or "" if it does not. It
+// skips a drill, the temporary clone of a replica. It also skips a primary that --synchronous would make synchronous
+// although no other site has a replica of it. The flushes of that primary would wait for a confirmation that never
+// comes, which would stop its guests.
 func skipUnmirrored(ctx context.Context, m *treeMember) string {
 	if m.DrillSince != 0 {
 		return skippedDrill
 	}
+	// WhenAway is empty unless the directory is synchronous already.
 	turnsSynchronous := m.Role == events.Master && m.run.flag("synchronous") == "true" && m.WhenAway == ""
 	if !turnsSynchronous {
 		return ""

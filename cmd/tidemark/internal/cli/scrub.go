@@ -85,7 +85,8 @@ overwrites the others' blocks there, for good.`,
 	return cmd
 }
 
-// parseTrust reads the flags --trust and --range. It returns nil if there are none.
+// parseTrust parses the values of `scrub --trust` and `--range`. trusted names the copy whose blocks win where copies
+// differ without a majority, and within limits that to a range of one image. It returns nil if neither flag was given.
 func parseTrust(trusted, within string) (trust *api.ScrubTrust, _ error) {
 	switch {
 	case trusted == "" && within != "":
@@ -111,7 +112,8 @@ func parseTrust(trusted, within string) (trust *api.ScrubTrust, _ error) {
 	return trust, nil
 }
 
-// awaitScrub waits for a scrub, prints its result, and returns an error unless it has left the copies whole.
+// awaitScrub waits for a scrub job, which checks and repairs the stored blocks of a directory, and prints its result.
+// It returns an error if the job has failed, or if blocks remain damaged or still differ between the copies.
 func awaitScrub(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job) error {
 	job, err := awaitSuccess(ctx, c, s, d, job)
 	if job.Scrub == nil {
@@ -134,6 +136,8 @@ func awaitScrub(ctx context.Context, c *cli, s *admin.Client, d api.Directory, j
 	return nil
 }
 
+// table prints the result of `scrub --wait`: a row for each copy, the ranges that remain damaged or differ, and a
+// summary.
 func (r scrubbed) table(t *term.Table) {
 	t.Row("COPY", "CHECKED", "REPAIRED", "DAMAGED", "DIFFERING", "UNPROVEN")
 	for _, c := range r.Copies {
@@ -159,7 +163,9 @@ func (r scrubbed) table(t *term.Table) {
 	t.Line(fmt.Sprintf("scrubbed %s in %.1fs: %s", r.Directory, r.Seconds, overview.ScrubText(r.ScrubResult)))
 }
 
-// scrubRows lists the directories that have been scrubbed or have unproven data.
+// scrubRows prints the table of scrubs in `status --all`. It lists the directories that have been scrubbed, or that
+// have unproven data, which no scrub has confirmed yet. It suggests a scrub if a directory has data without checksums
+// and no scrub job.
 func scrubRows(t *term.Table, rows []overview.Row) {
 	rows = slices.DeleteFunc(slices.Clone(rows), func(d overview.Row) bool {
 		return d.Scrub == nil || (d.Scrub.Last == nil && d.Scrub.UnprovenBytes == 0)

@@ -83,7 +83,8 @@ func newSettings(cmd *cobra.Command) *settings {
 	return s
 }
 
-// settable returns the flags of a command that a file can set, global flags included.
+// settable returns the flags of a command that a configuration file can set, including the flags that all commands
+// share.
 func settable(cmd *cobra.Command) *pflag.FlagSet {
 	flags := pflag.NewFlagSet(cmd.Name(), pflag.ContinueOnError)
 	cmd.InheritedFlags().VisitAll(func(f *pflag.Flag) {
@@ -116,11 +117,13 @@ func (s *settings) load(cmd *cobra.Command, args []string) error {
 	return s.apply(cmd, file, func(key string) (name, value string) { return config.Variable(key), s.variableFor(key, file) })
 }
 
-// variableFor returns the value of a key's environment variable, or "" if the variable does not apply.
+// variableFor returns the value of the environment variable for a setting of `serve`, or "" if that variable is to be
+// ignored.
 //
-// Four variables apply only if the file sets their key, because shells and deployments set them for other programs:
-// TIDEMARK_NATS_URL for the client commands, the others for nats-server and the systemd units. Alone they must not
-// change a site's NATS server or node name. TIDEMARK_SITE, which the units also set, applies only if there is a file.
+// Four variables apply only if the configuration file also has their key, because shells and deployments set them for
+// other programs. TIDEMARK_NATS_URL is set for the client commands, and the other three for nats-server and the systemd
+// units. By themselves, they must not change a site's NATS server or node name. TIDEMARK_SITE, which the units also
+// set, applies only if there is a configuration file.
 func (s *settings) variableFor(key string, file configfile.File) string {
 	needsKeyInFile := slices.Contains([]string{"nats-url", "nats-listen", "nats-monitor", "node"}, key)
 	if needsKeyInFile && !file.Has(key) {
@@ -202,7 +205,10 @@ type loaded struct {
 	doubts  func() []error // after check
 }
 
-// newConfigLoader gives a command the flags of serve, and returns the function that loads the settings it is about.
+// newConfigLoader gives cmd, which is `config check` or `config show`, the flags of `serve` and the flag --gateway. It
+// returns a function that loads the settings from those flags, the environment and the configuration file. That
+// function loads a gateway's settings if --gateway says so or the file looks like a gateway's, and otherwise the
+// settings of `serve`.
 func newConfigLoader(c *cli, cmd *cobra.Command) func(args []string) (loaded, error) {
 	s := newSettings(cmd)
 	forGateway := cmd.Flags().Bool(gatewayFlag, false, "the settings are those of gateway (default: as the file's keys or name suggest)")
@@ -227,7 +233,9 @@ func newConfigLoader(c *cli, cmd *cobra.Command) func(args []string) (loaded, er
 	}
 }
 
-// firstError returns the first error or doubt. A misread value goes first, because it may cause the others.
+// firstError returns the first problem that `config check` finds in the settings, or nil. A problem is an error, or a
+// doubt: a value that `serve` and `gateway` only warn about, but that is almost certainly a mistake. Doubts about how a
+// value was written come first, because a misread value may cause the other problems.
 func (s loaded) firstError() error {
 	if err := cmp.Or(s.origins.Doubts(s.flags)...); err != nil {
 		return err
@@ -276,7 +284,8 @@ expands, a number with a leading zero.`,
 	return cmd
 }
 
-// preserveFormat runs load and then restores the output format, because a configured format is meant for serve.
+// preserveFormat runs load, which loads a configuration, and then restores the output format (--output). The
+// configuration may set that flag, but its value is meant for `serve`, and not for the running command.
 func (c *cli) preserveFormat(load func() error) error {
 	defer func(output string) { c.Format = output }(c.Format)
 	return load()
@@ -325,6 +334,8 @@ setting without a value, the flag's description says what applies.`,
 	return cmd
 }
 
+// showSetting returns the line of `config show` for one flag: its value with secrets hidden, and origin, which says
+// where the value was set.
 func showSetting(f *pflag.Flag, origin config.Origin) shownSetting {
 	if items, ok := f.Value.(pflag.SliceValue); ok {
 		values := []string{}

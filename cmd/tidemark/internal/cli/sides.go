@@ -29,7 +29,9 @@ const (
 	outlierBytesMin = 256 << 10
 )
 
-// sideRows compares two sides. Directories that are alike share a row if one for each would not fit on a screen.
+// sideRows prints a table of directories that have different histories at this site and at another, to help the user
+// choose which site's history to keep. For each site, a row shows what uses the directory, its last write, and how much
+// differs. If a row for each directory would not fit on a screen, similar directories share a row.
 func sideRows(t *term.Table, title string, splits overview.Splits) {
 	first := splits[0].Split
 	keepForAll := splits.Keep()
@@ -57,8 +59,9 @@ func sideRows(t *term.Table, title string, splits overview.Splits) {
 	}
 }
 
-// sharedRows divides directories into the rows of a table. Each has its own row, unless the table is too long. Then alike
-// directories share a row: first the unused ones and, if the table is still too long, those in use.
+// sharedRows divides directories whose histories differ between two sites into the rows of a table, and returns the
+// directories of each row. Each directory has its own row, unless the table is too long. Similar directories then share
+// a row: first the directories that are in use at neither site and, if the table is still too long, those in use.
 func sharedRows(splits overview.Splits) []overview.Splits {
 	rows := slices.Collect(slices.Chunk(splits, 1))
 	for _, used := range []bool{false, true} {
@@ -76,7 +79,10 @@ func sharedRows(splits overview.Splits) []overview.Splits {
 	return rows
 }
 
-// alikeSplits groups the directories that agree in all that decides a choice, and omits those that stand out by size.
+// alikeSplits groups directories whose histories differ between two sites, so that each group can share a row of a
+// table. The directories of a group agree in all that matters for choosing which history to keep, such as which site
+// uses them and which site wrote last. A directory in which far more data differs than in the rest of its group is
+// omitted, so that it keeps a row of its own.
 func alikeSplits(splits overview.Splits) (groups []overview.Splits) {
 	type traits struct{ inUse, usersKnown, unmeasured, changed, written, wroteLast bool }
 	type kind struct {
@@ -107,7 +113,8 @@ func alikeSplits(splits overview.Splits) (groups []overview.Splits) {
 	return lists.Map(groups, withoutOutliers)
 }
 
-// withoutOutliers drops the directories in which far more differs, on either side, than in the group's median.
+// withoutOutliers takes a group of directories whose histories differ between two sites. It returns the group without
+// the directories in which one of the sites has changed far more bytes than the group's median for that site.
 func withoutOutliers(alike overview.Splits) overview.Splits {
 	limit := func(sides []api.SplitSide) uint64 {
 		sizes := lists.Map(sides, func(s api.SplitSide) uint64 { return s.Bytes })
@@ -122,7 +129,8 @@ func withoutOutliers(alike overview.Splits) overview.Splits {
 	return slices.DeleteFunc(alike, standsOut)
 }
 
-// sidesOf returns this site's sides of some directories, and the other site's.
+// sidesOf takes directories whose histories differ between two sites. It returns two lists with an element for each
+// directory: first what this site has done since the histories diverged, and then what the other site has done.
 func sidesOf(row overview.Splits) [2][]api.SplitSide {
 	return [2][]api.SplitSide{
 		lists.Map(row, func(m overview.Mirror) api.SplitSide { return m.Split.Ours }),
@@ -138,7 +146,9 @@ func haveSameUsers(sides []api.SplitSide) bool {
 	return len(slices.Compact(lists.Map(sides, overview.UsersText))) == 1
 }
 
-// sideCells returns the users, the last write and the difference of one site's sides in a row.
+// sideCells returns the three cells that describe one site in a row of the table that compares two sites' histories.
+// sides describes that site's history of each directory in the row. The cells say what uses the directories, when the
+// latest write was, and how many bytes differ in all.
 func sideCells(sides []api.SplitSide) []any {
 	users := "see below"
 	if haveSameUsers(sides) {
@@ -159,7 +169,9 @@ func sideCells(sides []api.SplitSide) []any {
 	return []any{users, written, quantity.Size(bytes)}
 }
 
-// memberTexts names the directories of a row, with the users that the row cannot show.
+// memberTexts returns the names of the directories that share a row of the table that compares two sites' histories. If
+// different clients use those directories at a site, the row cannot show them, so each name is followed by its
+// directory's clients.
 func memberTexts(row overview.Splits) []string {
 	texts := row.Directories()
 	for _, sides := range sidesOf(row) {

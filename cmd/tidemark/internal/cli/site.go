@@ -66,7 +66,8 @@ func (s *siteChoice) checkAlone() error {
 	return nil
 }
 
-// overridden reports whether a connection flag or its variable is set.
+// overridden reports whether --nats-url, --creds or --nats-ca is set, as a flag or by its environment variable. They
+// then override TIDEMARK_CONTEXT and the selected context. It also reports true if no flags were registered.
 func (s *siteChoice) overridden() bool {
 	if s.flags == nil {
 		return true
@@ -77,7 +78,8 @@ func (s *siteChoice) overridden() bool {
 	})
 }
 
-// used returns what [cli.target] has returned, and false if it has failed or has not been called.
+// used returns the address and key of the site that the command has chosen with [cli.target]. It returns false if the
+// command has not needed a site yet, or if the choice has failed.
 func (s *siteChoice) used() (contexts.Context, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -87,7 +89,8 @@ func (s *siteChoice) used() (contexts.Context, bool) {
 	return *s.chosen, true
 }
 
-// target returns how the command reaches its site, the same at every call. Its Name is empty unless it is stored.
+// target returns the address and key with which the command reaches its site. The first call chooses them, and later
+// calls return the same. The result has a Name only if it is a stored context.
 func (c *cli) target() (contexts.Context, error) {
 	c.site.mu.Lock()
 	defer c.site.mu.Unlock()
@@ -99,8 +102,9 @@ func (c *cli) target() (contexts.Context, error) {
 	return *c.site.chosen, c.site.err
 }
 
-// chooseTarget takes the first of: --context, the connection flags and their variables, TIDEMARK_CONTEXT, the selected
-// context, and the flags' defaults. It never combines two of them, so a context's key goes only to its own addresses.
+// chooseTarget decides which address and key the command uses. It takes the first of these that is set: --context, the
+// connection flags or their variables, TIDEMARK_CONTEXT, the context selected with `context use`, and the flags'
+// defaults. It never combines two of them, so a stored context's key is used only at that context's own addresses.
 func (c *cli) chooseTarget() (contexts.Context, error) {
 	switch named := envOr(contexts.Variable, ""); {
 	case c.site.changed(contextFlag):
@@ -120,7 +124,8 @@ func (c *cli) chooseTarget() (contexts.Context, error) {
 	return c.flagTarget(), nil
 }
 
-// unselected returns a remark if the command goes to the default address although contexts are stored, or else "".
+// unselected returns a remark for a user that has stored contexts (saved ways to reach sites), but has selected none,
+// so that the command goes to the default address. In every other case it returns "".
 func (c *cli) unselected() string {
 	if to, err := c.target(); err != nil || to.Name != "" || c.site.overridden() {
 		return ""
@@ -136,8 +141,10 @@ func (c *cli) unselected() string {
 	return "no context is selected (stored: " + strings.Join(names, ", ") + "): add --context NAME, or run `tidemark context use NAME`"
 }
 
-// worthSelecting reports whether advice may offer a context as the default. With a lesser role most commands fail, and a
-// standby that selects its ssh login would send the fail-over to the lost site.
+// worthSelecting reports whether a message may suggest making a stored context the default. A context without an
+// operator's role is not suggested, because most commands fail with it. Nor is a context with an ssh login: if a
+// replica's site selected its login at the primary's site, a later fail-over would be sent to the very site that is
+// lost.
 func worthSelecting(to contexts.Context) bool { return isOperator(to) && to.SSH == "" }
 
 // flagTarget returns what the connection flags and their variables say.

@@ -234,8 +234,8 @@ func snapshotLimitText(limit uint32) string {
 	return strconv.FormatUint(uint64(limit), 10)
 }
 
-// snapshotRows prints a table of snapshots. It has the column FROZEN only if a snapshot is frozen, because scripts take the
-// UUID from the end of a line.
+// snapshotRows prints a table of snapshots. The last column, FROZEN, says whether the guests' file systems were frozen
+// for a snapshot. It appears only if that is true of one of them, because scripts take the UUID from the end of a line.
 func snapshotRows(t *term.Table, snapshots ...api.Snapshot) {
 	anyFrozen := slices.ContainsFunc(snapshots, func(s api.Snapshot) bool { return s.Frozen })
 	row := func(cells ...any) {

@@ -19,8 +19,9 @@ type sources struct {
 	origins config.Origins
 }
 
-// read reads the file that the argument, --config or a variable names, if there is one. It applies the file to the flags
-// of scratch, so that a malformed value is an error even if a flag overrides it.
+// read reads the configuration file that is named by the command's argument, by --config, or by the environment
+// variable whose name is in variable. It returns an empty file if none is named. To validate the file, read applies it
+// to the flags of scratch, a throwaway command. A malformed value is thus an error even if a flag overrides it.
 func (s *sources) read(cmd *cobra.Command, args []string, variable string, scratch *cobra.Command) (file configfile.File, err error) {
 	named := cmd.Flags().Changed("config")
 	switch {
@@ -52,7 +53,9 @@ func (s *sources) apply(cmd *cobra.Command, file configfile.File, env func(key s
 	return nil
 }
 
-// locate prefixes err with the file line or environment variable that set the flag which err names.
+// locate adds to err the place where the offending setting was made, which is a line of the configuration file or an
+// environment variable. It recognizes the setting by the flag that err's message names. If it finds no such place, it
+// returns err unchanged.
 func (s *sources) locate(err error) error {
 	if err == nil {
 		return nil
@@ -63,7 +66,9 @@ func (s *sources) locate(err error) error {
 	return err
 }
 
-// warn logs what a process starts with although it is probably not meant: overridden values, and doubts.
+// warn logs a warning for each setting that a process starts with although it is probably not meant. Those are values
+// of the configuration file that the environment overrides, and values that are almost certainly mistakes, including
+// those in doubts.
 func (s *sources) warn(log *slog.Logger, doubts []error) {
 	for _, warning := range s.origins.Overrides() {
 		log.Warn("the environment overrides the configuration file", "detail", warning)

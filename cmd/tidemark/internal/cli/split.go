@@ -20,9 +20,12 @@ import (
 // sharedWritesTimeout bounds how long a status compares journals. The other site may be away.
 const sharedWritesTimeout = 3 * time.Second
 
-// omitSharedWrites corrects the figures of the split brains in states: it takes out the writes that gateways have replayed,
-// which both sides have. The hosts' figures include those writes, because the hosts compare the sides every few seconds,
-// and finding the shared writes means reading both journals.
+// omitSharedWrites corrects, in states, the figures that say how much each site has written in a split brain. After a
+// forced promotion, gateways send their recent writes to the new primary again, so both sites have those writes, and
+// neither would lose them. omitSharedWrites takes them out of the figures.
+//
+// The hosts count those writes, because they compare the two sites every few seconds, and finding the shared writes
+// means reading both journals. If the correction fails, the hosts' figures stay.
 func (c *cli) omitSharedWrites(ctx context.Context, s *admin.Client, states []overview.Mirror) {
 	ctx, cancel := context.WithTimeout(ctx, sharedWritesTimeout)
 	defer cancel()
@@ -49,7 +52,8 @@ func (c *cli) omitSharedWrites(ctx context.Context, s *admin.Client, states []ov
 	}
 }
 
-// splitRows describes a split brain, below the table of directories.
+// splitRows prints the details of one directory's split brain, below the table of `mirror status`. It shows what each
+// of the two sites has done since their histories diverged, and the commands that resolve the split brain.
 func splitRows(t *term.Table, directory string, s *api.Split) {
 	t.Gap()
 	t.Row(fmt.Sprintf("%s: split brain with %s, diverged %s", directory, s.Peer, overview.DivergedAt(s)))
@@ -78,7 +82,8 @@ func splitRows(t *term.Table, directory string, s *api.Split) {
 	}
 }
 
-// lastWrite formats the end of a side's writes, in UTC.
+// lastWrite formats, in UTC, the end of the period p in which a site has written. If only an upper bound of that time
+// is known, the text begins with "before".
 func lastWrite(p api.Period, layout string) string {
 	text := p.Until.Time().UTC().Format(layout)
 	if p.UntilIsBound {
@@ -87,7 +92,9 @@ func lastWrite(p api.Period, layout string) string {
 	return text
 }
 
-// whatHappened describes a side's last promotion since the histories diverged, or else its first claim.
+// whatHappened says what one site of a split brain has done, such as "east was promoted by force at TIME". side.Tags
+// lists that site's tags since the histories diverged. whatHappened describes the tag of the last promotion, or the
+// first tag if there was no promotion.
 func whatHappened(side api.SplitSide) string {
 	if len(side.Tags) == 0 {
 		return "went on as before"
@@ -118,7 +125,8 @@ func whatHappened(side api.SplitSide) string {
 // detailedSplitsMax is how many split brains are described one by one. More would not fit on a screen.
 const detailedSplitsMax = 3
 
-// mirrorRows prints the table of directories, and the split brains below it.
+// mirrorRows prints the output of `mirror status`: the table of directories, and below it their split brains and
+// namesakes, with the commands that resolve them.
 func mirrorRows(t *term.Table, states []overview.Mirror) {
 	isSplit := func(m overview.Mirror) bool { return m.Split != nil }
 	// A primary with an error needs its row of the first table too.
@@ -158,8 +166,8 @@ func mirrorRows(t *term.Table, states []overview.Mirror) {
 	namesakeRows(t, states, len(listed) > 0 || compact)
 }
 
-// namesakeRows compares the primaries that have a namesake with it, and offers the choices. below is set if a table
-// comes before them.
+// namesakeRows prints tables that compare each primary that has a namesake at another site with that namesake, and the
+// commands that keep one of the two. below says that another table was printed before, so that an empty line is needed.
 func namesakeRows(t *term.Table, states []overview.Mirror, below bool) {
 	for i, namesakes := range overview.NamesakesOf(states) {
 		if i > 0 || below {

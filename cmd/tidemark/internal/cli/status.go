@@ -259,6 +259,8 @@ func (s siteStatus) poolRows(t *term.Table) {
 	}
 }
 
+// directoryRows prints the table of directories in `status --all`, and then the tables of their scrubs, scheduled
+// snapshots and backups.
 func (s siteStatus) directoryRows(t *term.Table) {
 	shown := s.Directories
 	if len(shown) == 0 {
@@ -279,7 +281,7 @@ func (s siteStatus) directoryRows(t *term.Table) {
 		}
 		quorum := d.ShownQuorum()
 		if d.Cluster == nil && slices.Contains(s.SingleMasters, d.Directory) {
-			quorum = "one master" // the durability "quorum" alone would suggest more
+			quorum = "one master" // the column DURABILITY says "quorum", which alone would suggest several masters
 		}
 		cells := []any{
 			d.Directory, d.Role, d.ShownPrimary(), d.ShownState(), d.Position, overview.LagText(d.ShownLag()),
@@ -299,7 +301,8 @@ func (s siteStatus) jobRows(t *term.Table) {
 	}
 }
 
-// setAttention stores and counts the warnings.
+// setAttention stores the warnings that `status` shows, and the commands that remedy them. For --check, it also counts
+// the critical warnings, and the mere notes that the check ignores.
 func (s *siteStatus) setAttention(warnings []overview.Warning) {
 	s.Attention = make([]overview.Attention, len(warnings))
 	for i, w := range warnings {
@@ -328,7 +331,8 @@ func (s siteStatus) attentionRows(t *term.Table) {
 	}
 }
 
-// singleMasterRow names the directories that would not survive their node.
+// singleMasterRow prints a note that names the directories that have only one master in a cluster, and so would not
+// survive the loss of their node. It prints nothing if there are none.
 func (s siteStatus) singleMasterRow(t *term.Table) {
 	named := len(s.SingleMasters)
 	if named == 0 {
@@ -408,7 +412,8 @@ type checkResult struct {
 	Performance string `json:"performance,omitempty"`
 }
 
-// check classifies the site's status. If surveyErr is not nil, the state is unknown.
+// check returns the result of `status --check`: the state OK, WARNING or CRITICAL, and a message about the first
+// problem. surveyErr is the error of querying the site. If it is not nil, the state is UNKNOWN.
 func (s siteStatus) check(surveyErr error) (pluginState, checkResult) {
 	if surveyErr != nil {
 		return pluginUnknown, checkResult{Message: surveyErr.Error()}
@@ -448,7 +453,8 @@ func (v checkResult) line() string {
 	return line
 }
 
-// showCheck prints the result of a check, and returns the error that determines the exit code.
+// showCheck prints the one-line result of `status --check`, and returns the error that determines the exit code. The
+// parameter err is the error of querying the site, if that has failed.
 func (c *cli) showCheck(mode checkMode, status siteStatus, err error) error {
 	state, result := status.check(err)
 	result.State = state.String()
@@ -467,8 +473,9 @@ func (c *cli) showCheck(mode checkMode, status siteStatus, err error) error {
 	return cmp.Or(showErr, err)
 }
 
-// pluginExit returns the exit code of --check=nagios for err, and prints the result if that has not happened yet. A
-// usage error counts as unknown, because its usual code, 2, means critical to Nagios.
+// pluginExit returns the exit code of `status --check=nagios` when the command has ended with err. If the check has
+// printed its result, err carries the code. For any other error, pluginExit prints the result UNKNOWN and returns its
+// code. That includes a usage error, whose usual exit code, 2, would mean critical to Nagios.
 func (c *cli) pluginExit(err error) int {
 	if shown, ok := errors.AsType[pluginStateError](err); ok {
 		return int(shown.state)

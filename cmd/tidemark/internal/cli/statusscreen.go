@@ -23,7 +23,8 @@ const (
 	namesListed = 3
 )
 
-// screen prints the plain status. Causes get the lines that the summary leaves.
+// screen prints the output of `status` without --all, which fits one screen. The summary of the pools and the closing
+// lines are always printed. The causes of problems get as many lines as are left.
 func (s siteStatus) screen(t *term.Table) {
 	const frame = 6 // the headline, two gaps, the summary's header, the inventory and the last line
 	pools := s.Protection
@@ -51,7 +52,8 @@ func (s siteStatus) screen(t *term.Table) {
 	t.Line("each directory, and all remedies: " + overview.ShowAll)
 }
 
-// headline says how the site is, with the state that --check reports.
+// headline returns the first line of `status`: the state that --check would report, the site's name, and the number of
+// problems and of directories that they affect.
 func (s siteStatus) headline() string {
 	state, _ := s.check(nil)
 	problems := 0
@@ -76,7 +78,9 @@ func (s siteStatus) headline() string {
 	return line
 }
 
-// causeLines prints as many causes as fit in room lines, but at least one, and names the others.
+// causeLines prints the causes of a site's problems for `status`, each with its advice and a command. room is the
+// number of lines that they may take. It prints as many causes as fit, but at least one, and then a line that names the
+// rest.
 func causeLines(t *term.Table, causes []overview.Cause, room int) {
 	for i, c := range causes {
 		label := "ATTENTION"
@@ -112,7 +116,8 @@ func causeLines(t *term.Table, causes []overview.Cause, room int) {
 	}
 }
 
-// singleMasterNote describes the directories that would not survive their node, in the form of a cause.
+// singleMasterNote returns the note that `status` shows for the named directories, which have only one master and would
+// not survive the loss of its node. The note has the form in which `status` lists the causes of problems.
 func singleMasterNote(survey overview.Survey, names []string) overview.Cause {
 	return overview.Cause{
 		Condition: "one master", Rank: condition.Noted, What: overview.Some(names, 1),
@@ -121,7 +126,8 @@ func singleMasterNote(survey overview.Survey, names []string) overview.Cause {
 	}
 }
 
-// protectionRows says for each pool what it would lose now.
+// protectionRows prints how well each pool is protected: its copies at this site, and the age of its oldest replica,
+// snapshot and backup. Those ages show how much data a failure would lose now.
 func protectionRows(t *term.Table, pools []overview.PoolProtection) {
 	t.Row("POOL", "DIRECTORIES", "COPIES", "OLDEST REPLICA", "OLDEST SNAPSHOT", "OLDEST BACKUP")
 	for _, p := range pools {

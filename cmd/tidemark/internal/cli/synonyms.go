@@ -12,11 +12,12 @@ import (
 	"tidemark/cmd/tidemark/internal/flagvalue"
 )
 
-// A synonym lets a command take the form that the other commands have for the same thing. It translates that into the
-// command's own form, which scripts use, and which stays in the help.
+// synonym adds to a command a spelling that other commands use for the same thing, such as --bandwidth for --limit. It
+// translates that spelling into the command's own spelling, which scripts use and which stays in the help.
 type synonym func(*cobra.Command)
 
-// synonyms returns the synonyms by command.
+// synonyms returns, by command name, the additional spellings of flags, arguments and verbs that make a command
+// consistent with the others.
 func synonyms() map[string][]synonym {
 	return map[string][]synonym{
 		"access revoke":        {alsoRemove},
@@ -39,8 +40,9 @@ func synonyms() map[string][]synonym {
 	}
 }
 
-// addSynonyms gives the commands their synonyms. It must run after everything else that wraps commands, so that those
-// wrappers see only a command's own form.
+// addSynonyms gives the commands their additional spellings of flags, arguments and verbs. It must run after all other
+// code that wraps commands. Its wrappers are then the outermost, so the other wrappers see only a command's own
+// spelling.
 func addSynonyms(root *cobra.Command) {
 	all := synonyms()
 	eachCommand(root, func(cmd *cobra.Command) {
@@ -81,8 +83,8 @@ func (s flagSynonym) Set(text string) error {
 	return err
 }
 
-// waitsAnyway gives --wait to a command that waits by default. If the command has --async, --wait=false means that flag.
-// Otherwise --wait=false is refused.
+// waitsAnyway adds --wait to a command that waits by default, so that it accepts the same flag as the commands that do
+// not. If the command has --async, --wait=false means --async. Otherwise --wait=false is refused.
 func waitsAnyway(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	wait := flags.Bool("wait", false, "wait until it has ended, as it does by default")
@@ -103,7 +105,7 @@ func waitsAnyway(cmd *cobra.Command) {
 	})
 }
 
-// rateAsFlag lets --bandwidth stand for the last argument.
+// rateAsFlag lets the user give the rate of `job limit` as --bandwidth, in place of the last argument.
 func rateAsFlag(cmd *cobra.Command) {
 	var rate flagvalue.Rate
 	cmd.Flags().Var(&rate, "bandwidth", "the same as RATE")

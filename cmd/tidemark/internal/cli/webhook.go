@@ -47,7 +47,8 @@ func newWebhook(c *cli) *cobra.Command {
 // lettersMax is far more letters than a command line names in practice.
 const lettersMax = 1000
 
-// newLettersCommand returns a command that acts on the named dead letters, or on all.
+// newLettersCommand returns a command that sends request for the named dead letters, or with --all for all of them. A
+// dead letter is a webhook delivery that has failed permanently.
 func newLettersCommand(c *cli, use, short string, request api.Request[api.Letters, []api.DeadLetter]) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
@@ -75,7 +76,9 @@ func newLettersCommand(c *cli, use, short string, request api.Request[api.Letter
 	return cmd
 }
 
-// parseLetters parses WEBHOOK/SEQUENCE arguments. Without arguments it returns one request that selects all letters.
+// parseLetters parses arguments of the form WEBHOOK/SEQUENCE, which name dead letters (webhook deliveries that have
+// failed permanently), and returns a request for each. Without arguments, it returns one request that selects all dead
+// letters.
 func parseLetters(args []string) ([]api.Letters, error) {
 	if len(args) == 0 {
 		return []api.Letters{{}}, nil
