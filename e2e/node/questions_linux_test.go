@@ -107,6 +107,9 @@ func TestDestructiveCommandsAskOnATerminal(t *testing.T) {
 	} {
 		demandQuestion(s, line, words, "n\n", harness.ExitRefused)
 	}
+	for _, words := range []string{"1 image (2MiB)", "a soft master has not delivered"} {
+		demandQuestion(s, "dir remove --force --abandon-undelivered vms/clone", words, "n\n", harness.ExitRefused)
+	}
 	s.Must("image", "link", "vms/b/1", "second")
 	for _, line := range []string{
 		"image remove vms/b/second", "history set vms/b --keep 2d", "image resize vms/a/disk --size 3MiB --allow-shrink",

@@ -264,10 +264,19 @@ func directoryLoss(ctx context.Context, in invocation, d api.Directory) (string,
 	if d.Role != events.Master || d.DrillSince != 0 { // a drill, the clone of a replica, is made to be thrown away
 		return "", nil
 	}
-	if in.has("abandon-undelivered") && !in.has("force") {
-		return undeliveredLoss, nil
+	loss, err := directoryContentLoss(ctx, in, d)
+	switch {
+	case !in.has("abandon-undelivered"):
+		return loss, err
+	case loss == "":
+		return undeliveredLoss, err
+	default:
+		return loss + "; " + undeliveredLoss, err
 	}
+}
 
+// directoryContentLoss says which images or history the removal of a primary directory deletes, or returns "".
+func directoryContentLoss(ctx context.Context, in invocation, d api.Directory) (string, error) {
 	status, err := in.status(ctx, d)
 	hasImages := status.Contents != nil && status.Contents.Images > 0
 	forcesClone := in.has("force") && d.ClonedFrom != nil
