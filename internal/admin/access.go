@@ -36,8 +36,8 @@ type Invitation struct {
 	Failures []string
 }
 
-// Invite generates a key, has the site admit it, and calls deliver once a connection with the token has succeeded. If
-// that or deliver fails, it revokes the key.
+// Invite generates a key with a role and a name, has the site admit it, and packs it into a token. It calls deliver
+// once a test connection with the token has succeeded. If the test or deliver fails, Invite revokes the key.
 func (c *Client) Invite(ctx context.Context, role, name string, deliver func(Invitation) error) error {
 	if err := grants.CheckInvitation(role, name); err != nil {
 		return err
@@ -70,7 +70,8 @@ func (c *Client) Invite(ctx context.Context, role, name string, deliver func(Inv
 	return fmt.Errorf("%w; the key %s was revoked", err, reply.Name)
 }
 
-// invitedKeys returns the target for the requests about invited keys.
+// invitedKeys returns the target for requests about the keys that `access invite` creates. That target is the policy
+// service, with a clear error if the service is too old to have such keys.
 func (c *Client) invitedKeys(ctx context.Context) api.Target {
 	return api.Probe(c, func() error {
 		site, err := api.SiteInfo.Call(ctx, c, api.Nothing{})
@@ -81,8 +82,9 @@ func (c *Client) invitedKeys(ctx context.Context) api.Target {
 	})
 }
 
-// invitation builds the token. For a site that requires no keys it has no seed, because NATS refuses a key that it does
-// not know even then.
+// invitation builds the token with which an invited client connects: the site's addresses, its certificate authority
+// and the seed (private part) of the new key. If the site requires no keys, the token has no seed, because even such a
+// NATS server refuses a key that it does not know.
 func (c *Client) invitation(r api.InviteReply, key *keys.Key) (Invitation, error) {
 	t := invite.Token{Site: r.Site, UUID: r.UUID, Role: r.Role, Name: r.Name, Authority: r.Endpoint.Authority}
 	for address := range strings.SplitSeq(r.Endpoint.URL, ",") {
@@ -124,8 +126,9 @@ func (c *Client) connectedURL() string {
 // authorityBytesMax bounds a file of authorities that a token carries whole.
 const authorityBytesMax = 16 << 10
 
-// authorityIn returns the certificates of a PEM file, without the private key that it may hold too. Of a long file,
-// such as a system's bundle, it returns only the authority that the connection has relied on.
+// authorityIn returns the certificates in a PEM file, without the private key that the file may also hold. If the file
+// is long, such as a system's bundle, it returns only the certificate authority that verified the TLS connection
+// described by state.
 func authorityIn(file string, state tls.ConnectionState) (string, error) {
 	f, err := os.Open(file)
 	if err != nil {
@@ -150,17 +153,20 @@ func authorityIn(file string, state tls.ConnectionState) (string, error) {
 	return string(all), nil
 }
 
-// awaitToken waits until the token works at each of its addresses that answers, and returns what failed at the others.
-// If none answers, as from the far side of an address translation, the key must work at the client's own address.
+// awaitToken tests an invitation's token by connecting to each of the token's addresses, and waits while a server still
+// refuses the new key. It returns a message for each address at which the token does not work. That may be all
+// addresses, for example if they are reachable only from the far side of an address translation. The key must then work
+// at the address that this client is connected to, or awaitToken fails.
 func (c *Client) awaitToken(ctx context.Context, in Invitation) (failures []string, err error) {
 	options, err := tokenOptions(in.Token)
 	if err != nil {
 		return nil, err
 	}
-	// A server logs each refused connection as an error, so the first attempt waits for the servers that can be asked.
+	// A server logs each refused connection as an error. So before connecting, wait until the embedded servers report
+	// that they admit the key.
 	settle, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
 	defer cancel()
-	_ = c.awaitServers(settle, in.Key, true) // the connections decide
+	_ = c.awaitServers(settle, in.Key, true) // the connections below are the real test
 
 	results := make([]error, len(in.Token.URLs))
 	var attempts sync.WaitGroup
@@ -224,7 +230,8 @@ func awaitAdmission(ctx context.Context, address string, options []nats.Option) 
 	}
 }
 
-// awaitServers waits until every embedded NATS server that answers admits a key, or until none does.
+// awaitServers waits until every embedded NATS server that answers admits a public key. If admitted is false, it waits
+// until none of them admits the key.
 func (c *Client) awaitServers(ctx context.Context, key string, admitted bool) error {
 	var lagging error
 	for {

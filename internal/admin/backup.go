@@ -16,8 +16,9 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// Repo returns the target for the nodes that have a backup repository. Its requests are long; see [api.Watch].
-// If none has it, the nodes first look for it in their files.
+// Repo returns the target for requests to the nodes that have the named backup repository. If no node answers, the
+// target makes the nodes reload their repositories from their files, and sends the request once more. Requests about a
+// repository can take long, so callers wrap the target in [api.Watch].
 func (c *Client) Repo(name string) api.Target {
 	nodes := c.seat(events.SeatID{}, func(_ context.Context, _ api.Declaration, err error) error { return err })
 	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
@@ -26,7 +27,7 @@ func (c *Client) Repo(name string) api.Target {
 		}
 		reloadCtx, cancel := context.WithTimeout(ctx, cmp.Or(call.Silence, c.cfg.Timeouts.Settle))
 		defer cancel()
-		loaded, reloadErr := c.ReloadRepos(reloadCtx) // a monitor's key may not ask
+		loaded, reloadErr := c.ReloadRepos(reloadCtx) // an error is tolerated: a monitor's key may not request a reload
 		if err := nodes.Send(ctx, call); !rpc.IsNoResponder(err) {
 			return err
 		}
@@ -46,7 +47,8 @@ func (c *Client) Repo(name string) api.Target {
 
 var errNoRepo = errors.New("no running node has a repository")
 
-// ReloadRepos makes the nodes look for new repositories. A node is listed twice only if its processes differ.
+// ReloadRepos makes the nodes look for new backup repositories, and returns their replies, sorted by node. A node that
+// runs several processes is listed more than once only if their replies differ.
 func (c *Client) ReloadRepos(ctx context.Context) ([]api.ReposLoaded, error) {
 	b, err := c.Connect()
 	if err != nil {
@@ -57,7 +59,9 @@ func (c *Client) ReloadRepos(ctx context.Context) ([]api.ReposLoaded, error) {
 	return slices.CompactFunc(all, func(a, b api.ReposLoaded) bool { return reflect.DeepEqual(a, b) }), err
 }
 
-// ListBackups returns the backups in a scope, or all if that is empty. A pool stands for all its directories.
+// ListBackups returns the backups in the repository repo that belong to a scope. The scope is a directory, a tree of
+// directories or a whole pool, and an empty scope selects all backups. silence is how long the node may give no sign of
+// progress before the request fails.
 func ListBackups(
 	ctx context.Context, c *Client, silence time.Duration, repo, scope string, request api.BackupListRequest,
 ) ([]api.Backup, error) {
@@ -71,7 +75,7 @@ func ListBackups(
 	}
 
 	all, err := api.RepoList.At(repo).Call(ctx, api.Watch(c.Repo(repo), silence, nil), request)
-	if rpc.IsUnknownField(err) { // an earlier release cannot measure
+	if rpc.IsUnknownField(err) { // an earlier release does not know the field Measure
 		request.Measure = false
 		all, err = api.RepoList.At(repo).Call(ctx, api.Watch(c.Repo(repo), silence, nil), request)
 	}

@@ -17,7 +17,7 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Send makes the client the target for requests to the policy service.
+// Send sends a request to the site's policy service. It makes the client an [api.Target].
 func (c *Client) Send(ctx context.Context, call api.Call) error {
 	if call.Request.OfHost {
 		return fault.New(fault.Internal, "%s is a request to a host, but its target names no directory", call.Request)
@@ -32,8 +32,9 @@ func (c *Client) Notifier() api.Target {
 	})
 }
 
-// probeNew returns a target that says so if a service is too old for a request. It leaves the requests of releases up to
-// 0.3.0 to their commands, which have fallbacks and exit codes of their own.
+// probeNew wraps a target so that a request fails with a clear error if the service runs a release that is too old to
+// serve it. service names the service in that error. Requests that release 0.3.0 already had are passed on unchanged,
+// because their commands have their own fallbacks and exit codes.
 func probeNew(to api.Target, service string) api.Target {
 	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
 		if call.Request.Since <= api.V03 {
@@ -47,8 +48,9 @@ func probeNew(to api.Target, service string) api.Target {
 	})
 }
 
-// seat returns a target that connects, has a request taken, and passes its error through explain. The seat is zero for
-// the site's services.
+// seat returns the target for requests to the host of a seat, or to the site's services if seat is zero. The target
+// connects to the site on first use. It sends each request in the "taken" exchange, in which a timeout tells whether
+// the request may have been executed. explain rewords the error of a failed request.
 func (c *Client) seat(seat events.SeatID, explain func(context.Context, api.Declaration, error) error) api.Target {
 	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
 		b, err := c.Connect()
@@ -58,7 +60,7 @@ func (c *Client) seat(seat events.SeatID, explain func(context.Context, api.Decl
 		if err = api.ToSeat(b.Conn(), seat).Taking().Send(ctx, call); err == nil {
 			return nil
 		}
-		if call.Silence > 0 { // then ctx has no deadline
+		if call.Silence > 0 { // the ctx of a long request has no deadline, but explain's own requests need one
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, call.Silence)
 			defer cancel()
@@ -79,10 +81,12 @@ func retryFor(timeout time.Duration) api.Retry {
 	return api.Retry{For: timeout, Pause: wait.Backoff{First: RetryDelay, Max: RetryDelay}}
 }
 
-// Host returns the target for the host of a directory, which may be moving to a node; see [Client.Retry].
+// Host returns the target for requests to the host of a directory. The directory may be on its way to a node, so the
+// target retries for a while if there is no host; see [Client.Retry].
 func (c *Client) Host(d api.Directory) api.Target { return c.Retry().To(c.HostOnce(d)) }
 
-// HostOf is [Client.Host] for a directory's name, which it resolves for each request.
+// HostOf returns the target for requests to the host of the named directory. It is like [Client.Host], but looks up the
+// name for each request.
 func (c *Client) HostOf(name events.DirectoryName) api.Target {
 	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
 		d, err := c.Resolve(ctx, name)
@@ -102,7 +106,8 @@ func (c *Client) HostUnlessStalled(d api.Directory) api.Target {
 	return c.Host(d)
 }
 
-// HostOnce is [Client.Host] without waiting for a host.
+// HostOnce returns the target for requests to the host of a directory. Unlike [Client.Host], it does not retry if the
+// directory has no host.
 func (c *Client) HostOnce(d api.Directory) api.Target {
 	explain := func(ctx context.Context, request api.Declaration, err error) error {
 		return c.hostError(ctx, d, request, err)
@@ -168,8 +173,9 @@ func unansweredError(request api.Declaration, err error) error {
 // errOpening marks a request to a directory that has not failed, but is not open yet.
 var errOpening = errors.New("try again in a moment")
 
-// hostError explains why a request about a directory got no answer. A directory that has failed or is opening serves
-// only status requests, so hostError fetches its state, which is more useful than "no responder".
+// hostError rewords err, the error of a request to a directory's host, so that it says why there was no answer. A
+// directory that has failed or is opening serves only status requests. hostError therefore fetches the directory's
+// state, which is more useful than "no responder". Other errors, and nil, are returned unchanged.
 func (c *Client) hostError(ctx context.Context, d api.Directory, request api.Declaration, err error) error {
 	b, connectErr := c.Connect()
 	if !rpc.IsNoResponder(err) || connectErr != nil {
@@ -191,7 +197,9 @@ func (c *Client) hostError(ctx context.Context, d api.Directory, request api.Dec
 	return unhostedError(ctx, d, request, err)
 }
 
-// unhostedError uses policy's record of a directory to explain why a request got no answer.
+// unhostedError rewords err, the error of a request to a directory's host, if no host answered or the request timed
+// out. It takes the cause from d, the policy service's record of the directory. Other errors, and nil, are returned
+// unchanged.
 func unhostedError(ctx context.Context, d api.Directory, request api.Declaration, err error) error {
 	unhosted := rpc.IsNoResponder(err)
 	switch {

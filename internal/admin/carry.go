@@ -46,8 +46,9 @@ type Carry struct {
 	facts  carryFacts
 }
 
-// PlanCarry looks at both sites before the directories of a scope move here, and changes nothing. It cannot fail, because
-// no schedule is worth a fail-over: what it cannot find out is left for the operator.
+// PlanCarry plans which schedules this site must create so that the directories of a scope stay protected when they
+// move here from another site. It reads both sites before the move, and changes nothing. It returns no error, because a
+// problem with a schedule must not hold up a fail-over. What it cannot find out becomes a task for the operator.
 func (c *Client) PlanCarry(ctx context.Context, scope Scope, from CarrySource) Carry {
 	facts := carryFacts{scope: scope, site: cmp.Or(from.Site, "the other site")}
 	if from.Client != nil {
@@ -58,7 +59,9 @@ func (c *Client) PlanCarry(ctx context.Context, scope Scope, from CarrySource) C
 	return c.planCarry(ctx, facts, carryTimeout)
 }
 
-// planCarry completes facts with a look at this site, and decides. It checks only the repositories that facts lacks.
+// planCarry reads this site's schedules into facts, and plans what this site needs so that directories which move here
+// stay protected. facts already describes the site that they come from. Backup repositories that facts has a result for
+// are not checked again. timeout bounds the reading of the schedules.
 func (c *Client) planCarry(ctx context.Context, facts carryFacts, timeout time.Duration) Carry {
 	facts.here = c.protection(ctx, facts.scope, facts.scope.Pool, timeout)
 	facts.repos = c.checkRepos(ctx, facts.neededRepos(), facts.repos)
@@ -68,14 +71,18 @@ func (c *Client) planCarry(ctx context.Context, facts carryFacts, timeout time.D
 	return plan
 }
 
-// Apply creates the missing schedules, and returns them with what is left. Call it after the promotions, since a tree's
-// schedule would start a series of backups of each replica. It looks at this site again, and no longer needs the other.
-// It replaces and removes nothing, so it may be repeated.
+// Apply creates the other site's tree-wide schedules that this site lacks. It returns the schedules that it has
+// created, and the tasks that are left for the operator. Call it after the directories have been promoted here: while
+// they are replicas, such a schedule would start a separate series of backups for each of them.
+//
+// Apply reads this site again, but does not contact the other site. It replaces and removes nothing, so it may be
+// repeated.
 func (p Carry) Apply(ctx context.Context) Carry {
 	if p.client == nil {
 		return p
 	}
-	done := p.client.planCarry(ctx, p.facts, p.client.cfg.Timeouts.Settle+carryTimeout) // no guest waits any more
+	// The timeout is longer than before the promotions, because no guest is waiting any more.
+	done := p.client.planCarry(ctx, p.facts, p.client.cfg.Timeouts.Settle+carryTimeout)
 	// Each planned schedule is created, and stays in the result only if that has succeeded.
 	done.Schedules = slices.DeleteFunc(done.Schedules, func(s api.Schedule) bool {
 		err := p.client.createCarried(ctx, s)
@@ -87,12 +94,14 @@ func (p Carry) Apply(ctx context.Context) Carry {
 	return done
 }
 
-// createCarried creates a tree's schedule at this site, unless a dry run shows that it would remove anything.
+// createCarried creates s, the other site's schedule for a tree of directories, at this site. It fails instead if a dry
+// run shows that the schedule would remove any snapshots or backups.
 func (c *Client) createCarried(ctx context.Context, s api.Schedule) error {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle+carryTimeout)
 	defer cancel()
 	request := api.ScheduleCreateRequest{ScheduleRequest: api.ScheduleRequest{Name: s.Name}, Settings: s.ScheduleSettings}
-	// A directory that gets the schedule now may have kept the snapshots and backups of an earlier one of its name.
+	// A directory that gets the schedule now may still have snapshots and backups from an earlier schedule of the same
+	// name, which the new schedule could expire.
 	trial := request
 	trial.DryRun = true
 	isNew := func(has api.Schedule, role events.Role) bool { return role == events.Master && has.Name == "" }
@@ -112,7 +121,9 @@ func (c *Client) createCarried(ctx context.Context, s api.Schedule) error {
 	return api.TreeScheduleCreate.Do(ctx, c, create)
 }
 
-// protection reads what protects a scope at this site. In the result, the trees' pool has the name pool.
+// protection reads the schedules, the newest backups and the directories of a scope at the client's site. It returns no
+// error: p.known is false if the schedules for trees of directories could not be listed. In the result, the pool in
+// each tree's name is replaced by pool, so that sites with different names for a pool can be compared.
 func (c *Client) protection(ctx context.Context, scope Scope, pool string, timeout time.Duration) (p siteProtection) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -149,7 +160,8 @@ func (c *Client) protection(ctx context.Context, scope Scope, pool string, timeo
 	return p
 }
 
-// inPool returns a schedule whose tree, if it has one, is at the same path in another pool.
+// inPool returns s with the pool in the name of its tree of directories replaced by pool. A schedule that belongs to no
+// tree is returned unchanged.
 func inPool(s api.Schedule, pool string) api.Schedule {
 	if s.Tree != "" {
 		s.Tree = api.TreeName(events.DirectoryName{Pool: pool, Path: treeOf(s).Path})
@@ -157,7 +169,9 @@ func inPool(s api.Schedule, pool string) api.Schedule {
 	return s
 }
 
-// checkRepos returns the checks in known, together with a new check of each needed repository that known lacks.
+// checkRepos checks concurrently whether this site can read the needed backup repositories, and finds the given newest
+// backup in each. It returns the results by repository. known has the results of earlier checks, which are included and
+// not repeated.
 func (c *Client) checkRepos(ctx context.Context, needed map[string]api.LastBackup, known map[string]repoCheck) map[string]repoCheck {
 	all := map[string]repoCheck{}
 	maps.Copy(all, known)
@@ -177,7 +191,8 @@ func (c *Client) checkRepos(ctx context.Context, needed map[string]api.LastBacku
 	return all
 }
 
-// checkRepo opens a repository, and looks for the backup id unless that is empty.
+// checkRepo checks that a node of this site can open the named backup repository. Unless id is empty, it also checks
+// that the repository has the backup with that ID. The result is zero if nothing is wrong.
 func (c *Client) checkRepo(ctx context.Context, name, id string) (check repoCheck) {
 	ctx, cancel := context.WithTimeout(ctx, carryTimeout)
 	defer cancel()

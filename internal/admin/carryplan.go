@@ -13,7 +13,9 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// carryFacts is all that decides a [Carry].
+// carryFacts is everything that is known about two sites before directories move from the other site ("there") to this
+// site ("here"). A [Carry] is computed from it. A rule is a schedule that a site applies to a whole tree of
+// directories.
 type carryFacts struct {
 	scope       Scope
 	site        string // the name of the other site
@@ -21,7 +23,7 @@ type carryFacts struct {
 	repos       map[string]repoCheck // of this site
 }
 
-// siteProtection is what protects a scope at one site.
+// siteProtection describes the schedules, backups and settings that protect the directories of a scope at one site.
 type siteProtection struct {
 	known       bool           // whether the site has listed its rules
 	rules       []api.Schedule // of the trees in and around the scope
@@ -66,12 +68,14 @@ func settingsText(s api.Schedule) string {
 	return text
 }
 
-// leave adds a chore for the operator. command may be empty.
+// leave adds a task that the operator has to do by hand to p.Left. command is the command for that task, and may be
+// empty.
 func (p *Carry) leave(command, format string, args ...any) {
 	p.Left = append(p.Left, Chore{Text: fmt.Sprintf(format, args...), Command: command})
 }
 
-// arriving returns the schedules that the directories bring along.
+// arriving returns the schedules that the moving directories have in their journals, and so bring to this site. If the
+// other site has not answered, the schedules are taken from this site's replicas of those directories.
 func (f carryFacts) arriving() []api.Schedule {
 	if f.there.known {
 		return f.there.schedules
@@ -79,8 +83,9 @@ func (f carryFacts) arriving() []api.Schedule {
 	return f.here.schedules
 }
 
-// theirRules returns the schedules of trees that were in force at the other site, the innermost first. Journals repeat
-// them, so even those of a dead site are known, unless their tree has no directory.
+// theirRules returns the schedules that the other site applied to whole trees of directories, with the innermost trees
+// first. Each directory's journal repeats the schedules that it got from a tree. The schedules of a site that is down
+// are therefore known too, unless their tree has no directory.
 func (f carryFacts) theirRules() []api.Schedule {
 	rules := slices.Clone(f.there.rules)
 	for _, s := range f.arriving() {
@@ -92,7 +97,8 @@ func (f carryFacts) theirRules() []api.Schedule {
 	return rules
 }
 
-// neededRepos returns the repositories that this site needs, each with the other site's newest backup if that is known.
+// neededRepos returns the backup repositories that this site needs once the directories have moved here, by name. The
+// value for each is the other site's newest backup in that repository, or zero if no such backup is known.
 func (f carryFacts) neededRepos() map[string]api.LastBackup {
 	needed := map[string]api.LastBackup{}
 	for _, s := range slices.Concat(f.there.rules, f.arriving()) {
@@ -111,7 +117,8 @@ func (f carryFacts) neededRepos() map[string]api.LastBackup {
 	return needed
 }
 
-// decide returns the schedules that this site is to get, and the chores that are left for the operator.
+// decide plans how directories that move here from another site stay protected. It returns the other site's tree-wide
+// schedules that this site is to create, and the tasks that are left for the operator.
 func (f carryFacts) decide() (p Carry) {
 	if !f.here.known {
 		p.leave(hints.Command("schedule", "list", f.scope.String()),
@@ -135,7 +142,8 @@ func (f carryFacts) decide() (p Carry) {
 	return p
 }
 
-// decideRepo leaves a chore if something is wrong with a repository of this site.
+// decideRepo adds a task for the operator to p if this site lacks the named backup repository, cannot read it, or does
+// not find the other site's newest backup in it.
 func (f carryFacts) decideRepo(p *Carry, name string) {
 	list := hints.Command("backup", "list", "--repo", name)
 	switch check := f.repos[name]; {
@@ -150,8 +158,10 @@ func (f carryFacts) decideRepo(p *Carry, name string) {
 	}
 }
 
-// decideRule deals with a tree's schedule of the other site. It never replaces one of this site: the sites may differ on
-// purpose, and their clocks cannot tell which change is the later one.
+// decideRule decides what this site does with s, a schedule that the other site applies to a tree of directories, when
+// those directories move here. It adds s to the schedules that p creates, adds a task for the operator, or does
+// nothing. It never replaces a schedule of this site: the sites may differ on purpose, and their clocks cannot tell
+// which change is the later one.
 func (f carryFacts) decideRule(p *Carry, s api.Schedule) {
 	own, exists := findRule(f.here.rules, s)
 	weakened := f.weakenedBy(s, p.Schedules)
@@ -170,7 +180,8 @@ func (f carryFacts) decideRule(p *Carry, s api.Schedule) {
 				ruleName(s), settingsText(own), f.site, settingsText(s))
 		}
 	case !f.scope.Tree || !f.scope.Has(treeOf(s).DirectoryName):
-		// It would reach directories that the operator has not named. Those that move have it in their journals.
+		// The schedule is not created, because it would also apply to directories that the operator has not named. The
+		// directories that move have it in their journals anyway.
 		if f.scope.Tree {
 			p.leave(createCommand(s, "--dry-run"), "%s reaches beyond %s, so new directories here do not get it", ruleName(s), f.scope)
 		}
@@ -184,8 +195,10 @@ func (f carryFacts) decideRule(p *Carry, s api.Schedule) {
 	}
 }
 
-// weakenedBy returns a directory that would lose protection if this site got rule, in addition to its own rules and those
-// in added. It returns "" if there is none.
+// weakenedBy returns the name of a directory that would lose protection, such as kept snapshots, if this site created
+// rule, a schedule for a tree of directories. That happens if rule would replace a more protective schedule of the same
+// name that the directory has from a tree. added has the other tree schedules that this site is about to create. The
+// result is "" if no directory loses anything.
 func (f carryFacts) weakenedBy(rule api.Schedule, added []api.Schedule) string {
 	rules := slices.Concat(f.here.rules, added)
 	found, _ := lists.Find(f.here.schedules, func(has api.Schedule) bool {
@@ -198,8 +211,10 @@ func (f carryFacts) weakenedBy(rule api.Schedule, added []api.Schedule) string {
 	return found.Directory
 }
 
-// decideSettings names the protection that ends because it is a setting of one site. It is not copied: it costs the
-// other site's space, or makes guests wait for it.
+// decideSettings adds a task for the operator to p for each kind of protection that ends when the directories move
+// here, because it is a setting of only one site. These settings are synchronous mirroring, and a replica's --retain,
+// --delay and --keep-removed. They are not copied automatically, because they would use the other site's space, or make
+// guests wait for that site.
 func (f carryFacts) decideSettings(p *Carry) {
 	const named = 3
 	there := map[string]api.Directory{}
@@ -210,7 +225,7 @@ func (f carryFacts) decideSettings(p *Carry) {
 	var retaining []string
 	for _, d := range f.here.directories {
 		other, found := there[d.Path]
-		if other.WhenAway != "" && d.WhenAway == "" {
+		if other.WhenAway != "" && d.WhenAway == "" { // WhenAway is set only for synchronous mirroring
 			synchronous[other.WhenAway] = append(synchronous[other.WhenAway], d.Name)
 		}
 		lacksRetain := d.Retain > 0 && other.Retain <= 0

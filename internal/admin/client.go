@@ -176,8 +176,10 @@ func connectError(address, creds string, err error) error {
 		"no NATS server answers at %s: is `tidemark serve` running there, or does --nats-url name another?", redact.URL(address))
 }
 
-// diagnose is connectError for a list of URLs. The client library tries them in random order and returns only the last
-// error, so a server that is down can hide one that listens. diagnose then asks each server separately.
+// diagnose turns the error of a failed connection to NATS into one that names the likely cause. With several URLs, the
+// client library tries them in random order and returns only the last error. A server that is down can thus hide
+// another server that listens but rejects the connection. diagnose therefore tries each server separately if err shows
+// no rejection.
 func diagnose(cfg bus.Config, err error) error {
 	general := connectError(cfg.URL, cfg.Creds, err)
 	addresses := strings.Split(cfg.URL, ",")

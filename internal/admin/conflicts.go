@@ -15,13 +15,16 @@ import (
 // conflictName matches the names that Tidemark gives to conflict images. A renamed one is meant to be kept.
 var conflictName = regexp.MustCompile(`\.conflict-\d+\.\d+$`)
 
-// Conflict is a conflict image. Of one next to a standby, only the name is known.
+// Conflict is a conflict image, which preserves data that a resync replaced or writes that were refused. If a standby's
+// node keeps the image, only its name is known.
 type Conflict struct {
 	api.Image
 	Node string `json:"node"` // where it can be read
 }
 
-// Conflicts returns the conflict images of each directory, including those that other nodes keep next to a standby.
+// Conflicts returns the conflict images of each directory. A conflict image preserves data that a resync replaced, or
+// writes that were refused. In a cluster, the result includes the conflict images that other nodes keep next to a
+// standby.
 func (c *Client) Conflicts(ctx context.Context, dirs []api.Directory) ([]Answer[[]Conflict], error) {
 	var reports overview.Reports
 	if slices.ContainsFunc(dirs, func(d api.Directory) bool { return d.Cluster != nil }) {
@@ -42,7 +45,9 @@ func (c *Client) Conflicts(ctx context.Context, dirs []api.Directory) ([]Answer[
 	return answers, nil
 }
 
-// conflictsOf returns the conflict images among a directory's images and the nodes' diverged copies, by name.
+// conflictsOf returns a directory's conflict images, sorted by name. A conflict image preserves data that a resync
+// replaced, or writes that were refused. conflictsOf finds them among the images that the directory's host lists, and
+// in the diverged copies that the nodes report.
 func conflictsOf(d api.Directory, images []api.Image, diverged []api.DivergedCopy) (all []Conflict) {
 	for _, image := range images {
 		if image.ConflictOf != "" && conflictName.MatchString(image.Image) {

@@ -17,7 +17,8 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// DrillClone is a directory that takes writes, and starts as another was at a point.
+// DrillClone is a writable directory for a drill (a rehearsal of a fail-over). It starts with the content that another
+// directory had at some point.
 type DrillClone struct {
 	api.Directory
 	Point api.ResolvedPoint
@@ -25,10 +26,12 @@ type DrillClone struct {
 	Age time.Duration
 }
 
-// CloneForDrill clones a replica or a primary for a plan's drill, and waits until the clone is built. The zero at is the
-// newest moment. A clone that fails stays until [Client.RemoveDrillClones].
+// CloneForDrill clones a replica or a primary for a drill, which is a rehearsal of the named fail-over plan, and waits
+// until the clone is built. at is the point in the source's past to clone, and zero means the newest state. A clone
+// that fails stays until [Client.RemoveDrillClones] removes it.
 func (c *Client) CloneForDrill(ctx context.Context, plan string, source api.Directory, at api.PointInTime) (DrillClone, error) {
-	status, err := c.cloneableStatus(ctx, source) // before the point is found, so that the point is no older than this says
+	// The status is read before the point is found, so that the clone's data is no older than the status implies.
+	status, err := c.cloneableStatus(ctx, source)
 	if err != nil {
 		return DrillClone{}, err
 	}
@@ -40,7 +43,8 @@ func (c *Client) CloneForDrill(ctx context.Context, plan string, source api.Dire
 	if err != nil {
 		return DrillClone{}, err
 	}
-	if vault.Number != 0 { // a retained point need not be the last change before the time
+	// A point from a vault need not be the last change before the requested time, so the age counts from the point's time.
+	if vault.Number != 0 {
 		at.Time = point.Time
 	}
 
@@ -59,15 +63,17 @@ func (c *Client) CloneForDrill(ctx context.Context, plan string, source api.Dire
 	return clone, err
 }
 
-// cloneableStatus returns a directory's status. It first waits a while for a history that is about to begin, as that of
-// a replica does just after its first sync.
+// cloneableStatus returns the status of a directory that is about to be cloned. A clone is made from the directory's
+// history of past states, and a replica's history begins only shortly after its first sync. cloneableStatus therefore
+// first waits a while for that sync to end and the history to begin.
 func (c *Client) cloneableStatus(ctx context.Context, d api.Directory) (api.Status, error) {
-	_ = c.Retry().Do(ctx, func(ctx context.Context) error { // the search for the point explains what is missing
+	// The error is dropped, because the caller's search for the point to clone explains what is missing.
+	_ = c.Retry().Do(ctx, func(ctx context.Context) error {
 		status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
 		if err != nil {
 			return err
 		}
-		if status.Applied.Position == 0 { // so the copy cannot know whether it is to keep a history
+		if status.Applied.Position == 0 { // a copy that has applied nothing cannot know whether it is to keep a history
 			return fault.New(fault.NotReady, "the first sync has not ended")
 		}
 		past, err := api.PastInfo.Call(ctx, c.HostOnce(d), api.Nothing{})
@@ -79,20 +85,22 @@ func (c *Client) cloneableStatus(ctx context.Context, d api.Directory) (api.Stat
 	return api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
 }
 
-// DataAge returns the time before now whose writes a copy may lack. A replica that has all that its primary announces
-// is not old, however long ago the last write was. One that is cut off ages from its last contact.
+// DataAge returns how old a copy's data is: the copy may lack the writes of that period before now. s is the copy's
+// status. The age is zero for a primary that has not been replaced. A replica that has everything its primary announces
+// is not old, however long ago the last write was. A replica that is cut off from its primary ages from the last
+// contact.
 func DataAge(s api.Status, now time.Time) time.Duration {
 	now = laterClock(s, now)
 	lag := time.Duration(s.Lag.Seconds * float64(time.Second))
 	switch {
 	case s.Role == events.Master && s.Replaced == nil:
 		return 0
-	case s.Replaced != nil && s.Replaced.At != 0: // its last claim is newer than its data
+	case s.Replaced != nil && s.Replaced.At != 0: // a replaced primary's last entry is a claim, which is newer than its data
 		lag = max(lag, now.Sub(s.Replaced.At.Time()))
-	case s.Ahead != nil && s.Ahead.ReplacedAt != 0:
+	case s.Ahead != nil && s.Ahead.ReplacedAt != 0: // another site was promoted over this copy's history
 		lag = max(lag, now.Sub(s.Ahead.ReplacedAt.Time()))
-	case s.Ahead != nil && s.Ahead.Known && s.Split == nil:
-		if s.Now != 0 && !s.Ahead.Measured {
+	case s.Ahead != nil && s.Ahead.Known && s.Split == nil: // a replica that knows its last contact, and has not diverged
+		if s.Now != 0 && !s.Ahead.Measured { // the host has not measured the time since that contact
 			return max(lag, now.Sub(s.Ahead.LastSeen.Time()))
 		}
 		return lag
@@ -100,7 +108,9 @@ func DataAge(s api.Status, now time.Time) time.Duration {
 	return max(lag, now.Sub(s.Applied.Time.Time())) // nothing shows that its last entry was still the newest later
 }
 
-// ageAt is [DataAge] for the point that was found for at.
+// ageAt returns how old the data of a drill's clone is: the clone may lack the writes of that period before now. s is
+// the status of the source copy. at is the requested point in its past, or zero for the newest state, and found is the
+// point that was chosen for at.
 func ageAt(s api.Status, at api.PointInTime, found api.ResolvedPoint, now time.Time) time.Duration {
 	if at == (api.PointInTime{}) {
 		return DataAge(s, now)
@@ -117,7 +127,8 @@ func (c *Client) PlanDrills(ctx context.Context, plan string) (api.PlanDrills, e
 	return api.PlanDrills{}, err
 }
 
-// RemoveDrillClones removes all clones of a plan, also open ones, and returns them when they are gone.
+// RemoveDrillClones removes all directories that were cloned for drills (rehearsals) of a fail-over plan, even those
+// that are in use. It waits until they are gone, and returns them.
 func (c *Client) RemoveDrillClones(ctx context.Context, plan string) ([]api.Directory, error) {
 	found, err := c.PlanDrills(ctx, plan)
 	for _, d := range found.Clones {
@@ -154,7 +165,7 @@ func (g GuestImage) ReadAt(ctx context.Context, p []byte, offset uint64) error {
 	return nil
 }
 
-// WriteAt writes p at an offset, and always returns only when it is flushed.
+// WriteAt writes p at an offset. It returns only when the data is flushed, regardless of its last argument.
 func (g GuestImage) WriteAt(ctx context.Context, p []byte, offset uint64, _ bool) error {
 	for part := range slices.Chunk(p, api.GuestBytesMax) {
 		if err := api.GuestWrite.Do(ctx, g.host, api.GuestData{Offset: offset, Data: part}); err != nil {

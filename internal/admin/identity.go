@@ -64,7 +64,8 @@ func (c *Client) Now(ctx context.Context) time.Time {
 	return time.Now()
 }
 
-// PrimaryPlace returns where advice for a directory's primary goes. It is zero for this site, or if none is known.
+// PrimaryPlace returns the site of a directory's primary, so that a suggested command can be addressed to that site.
+// The result is zero if this site is the primary, or if no primary is known.
 func (c *Client) PrimaryPlace(ctx context.Context, name events.DirectoryName) hints.Place {
 	status, err := api.DirectoryStatus.Call(ctx, c.HostOf(name), api.Nothing{})
 	if err != nil || status.Role == events.Master {

@@ -39,8 +39,9 @@ func (c *Client) CreateImage(ctx context.Context, name events.ImageName, bytes, 
 	return CreatedImage{Image: image, SingleMaster: d.SingleMaster}, err
 }
 
-// ResolveOrCreate returns policy's record of a directory, which it creates if it is missing. An ended replica leaves
-// its name to the new one.
+// ResolveOrCreate returns the policy service's record of a directory, and creates the directory if it is missing. A
+// replica that has ended, because its primary was removed, counts as missing, and the new directory takes over its
+// name.
 func (c *Client) ResolveOrCreate(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
 	d, err := c.Resolve(ctx, name)
 	if fault.CodeOf(err) != fault.NotFound && d.Ended == nil {
@@ -59,8 +60,9 @@ func (c *Client) ResolveOrCreate(ctx context.Context, name events.DirectoryName)
 	return d, err
 }
 
-// RemoveImage removes an image at the owner. If the owner has no image of that name, it removes the conflict image of
-// that name, if a node keeps one next to its copy.
+// RemoveImage removes an image at the directory's owner. If the owner has no image of that name, the name may be that
+// of a conflict image, which preserves data that a resync replaced or writes that were refused. If another node of the
+// cluster keeps such an image, RemoveImage removes it there.
 func (c *Client) RemoveImage(ctx context.Context, name events.ImageName) error {
 	request := api.ImageRequest{Image: name.Image}
 	ownerErr := api.ImageRemove.Do(ctx, c.HostOf(name.DirectoryName), request)

@@ -17,9 +17,9 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// dial connects to the site, in a cluster through a node that has a quorum if it reaches one. A command without a key
-// takes the operator's from the data folder of a site that serves on this host with --listen, if it addresses that
-// site's loopback listener and may read the folder.
+// dial connects to the site. In a cluster, it prefers a node that has a quorum. A command that was given no key uses
+// the operator's key from the site's data folder, under three conditions: the site runs on this host with --listen, the
+// command addresses that site's loopback listener, and the user may read the folder.
 func (cfg Config) dial() (*bus.Bus, error) {
 	to := bus.Config{
 		Name: "tidemark command", URL: cfg.URL, Creds: cfg.Creds, CA: cfg.CA, Options: cfg.Options, Log: slog.New(slog.DiscardHandler),
@@ -30,7 +30,7 @@ func (cfg Config) dial() (*bus.Bus, error) {
 		to.CA = ""
 	}
 	if cfg.Signer != nil {
-		if _, err := cfg.Signer.Hello(); err != nil { // it would otherwise look like a silent NATS server
+		if _, err := cfg.Signer.Hello(); err != nil { // a failed ssh login would otherwise look like a silent NATS server
 			return nil, err
 		}
 		to.Options = append(slices.Clip(to.Options), cfg.Signer.Option)
@@ -44,7 +44,7 @@ func (cfg Config) dial() (*bus.Bus, error) {
 		return b, nil
 	}
 
-	// A refusal of a command without any key gets advice on the operator's.
+	// If the server refuses a command that had no key at all, the error says how to use the operator's key.
 	err = diagnose(to, err)
 	hadKey := cfg.Creds != "" || operatorErr == nil
 	switch {
@@ -58,7 +58,8 @@ func (cfg Config) dial() (*bus.Bus, error) {
 		redact.URL(cfg.URL), operatorErr, InviteAdvice)
 }
 
-// localOperator returns the options with the operator's key, if the command has no key and may use that one.
+// localOperator returns the NATS options that connect with the operator's key of a site on this host. It returns
+// [localsite.ErrNone] if the command has its own key or context, or if no local site announces a key for the URL.
 func (cfg Config) localOperator() ([]nats.Option, error) {
 	if cfg.Creds != "" || cfg.Context != "" {
 		return nil, localsite.ErrNone

@@ -10,8 +10,9 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// TestReceivers has one notifier test each receiver of the site. timeout bounds only the search for them: the notifier
-// bounds each test.
+// TestReceivers tests each receiver of the site's notifications, such as a mail address, and returns the results. Each
+// receiver is tested by only one notifier. timeout bounds only the listing of the receivers, because the notifier
+// bounds each test itself.
 func (c *Client) TestReceivers(ctx context.Context, timeout time.Duration) ([]api.ReceiverTest, error) {
 	within, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -21,7 +22,7 @@ func (c *Client) TestReceivers(ctx context.Context, timeout time.Duration) ([]ap
 	}
 	results := make([]api.ReceiverTest, len(receivers))
 	failures := make([]error, len(receivers))
-	// Receivers that share a login are tested in turn, because each refusal brings the site closer to a ban.
+	// Receivers that share a login are tested in turn, because their server may ban the site after several refused logins.
 	groups := map[string][]int{}
 	for i, r := range receivers {
 		key := r.ID
@@ -48,7 +49,8 @@ func (c *Client) TestReceivers(ctx context.Context, timeout time.Duration) ([]ap
 	return results, cmp.Or(failures...)
 }
 
-// receivers returns each receiver once, and fails if there is none.
+// receivers returns the receivers of the site's notifications, such as mail addresses. A receiver that several
+// notifiers have is listed once. It fails if there is no receiver.
 func (c *Client) receivers(ctx context.Context) (all []api.Receiver, _ error) {
 	b, err := c.Connect()
 	if err != nil {

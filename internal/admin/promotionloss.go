@@ -33,7 +33,7 @@ type NotCovered struct {
 // IsZero reports whether the figures are an upper bound.
 func (n NotCovered) IsZero() bool { return !n.Clocks && len(n.Sites) == 0 }
 
-// Texts explains it, with one text for each reason.
+// Texts returns a sentence for each reason why the loss may be greater than its figures.
 func (n NotCovered) Texts() (texts []string) {
 	if n.Clocks {
 		texts = append(texts, "the period of lost writes is computed from the time of day, and may be too short if a clock was wrong")
@@ -53,8 +53,10 @@ type OtherCopies struct {
 	MayWrite []string
 }
 
-// AskPeers asks the peers about their copies of a directory. If the only peer is the lost primary, it is not waited for.
-// MayWrite is set even with an error, if the peers are known.
+// AskPeers asks the other sites about their copies of a directory, before the directory is promoted here by force. The
+// result says whether another site has a better copy, and which sites may be accepting writes. If the only peer is the
+// lost primary, AskPeers does not wait for its answer, and the result is empty. With an error, MayWrite is still set if
+// the peers are known.
 func (c *Client) AskPeers(ctx context.Context, d api.Directory) (others OtherCopies, _ error) {
 	status := func() (api.Status, error) {
 		ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Loss)
@@ -86,7 +88,7 @@ func (c *Client) AskPeers(ctx context.Context, d api.Directory) (others OtherCop
 	}
 	others.MayWrite = slices.DeleteFunc(others.MayWrite, knownNotToWrite)
 
-	if here, err = status(); err != nil { // it may have caught up meanwhile
+	if here, err = status(); err != nil { // this site's copy may have caught up while the peers answered
 		return others, err
 	}
 	others.Better = bestCopy(copies, here.Position)
@@ -97,16 +99,19 @@ func (c *Client) AskPeers(ctx context.Context, d api.Directory) (others OtherCop
 	return others, nil
 }
 
-// bestCopy returns [OtherCopies.Better] for a copy that ends at here.
+// bestCopy returns the other site's copy that is a better choice than promoting this site's copy, whose journal ends at
+// here. That is a primary that accepts writes, or else the most advanced copy that has changes which this site lacks.
+// The result is zero if there is no such copy.
 func bestCopy(copies []api.PeerCopy, here events.Mark) (best api.PeerCopy) {
 	for _, p := range copies {
-		// A later position with fewer entries belongs to a newer primary. With as many, it is only a claim.
+		// A copy at a later position but with fewer entries has the history of a newer primary. A copy at a later
+		// position with equally many entries has only a further claim, and no further changes.
 		ofNewerPrimary := p.Position.Position > here.Position && p.Position.Entries < here.Entries
 		more := p.Position.Entries > here.Entries || ofNewerPrimary
 		switch {
 		case p.TakesWrites():
 			return p
-		case p.Replaced && p.Position.Position < here.Position: // an earlier promotion has given up what it has
+		case p.Replaced && p.Position.Position < here.Position: // an earlier promotion has given up this copy's changes
 		case !p.Other && more && p.Position.Position > best.Position.Position:
 			best = p
 		}
@@ -114,9 +119,11 @@ func bestCopy(copies []api.PeerCopy, here events.Mark) (best api.PeerCopy) {
 	return best
 }
 
-// With adds what the result of [Client.AskPeers] shows about a copy that ends at here, and returns l.
+// With adds the other sites' answers from [Client.AskPeers] to the loss of a forced promotion, and returns l. here is
+// the end of this site's journal. With names the third sites whose writes the loss does not count. If another site's
+// replica has more changes than this site, With also names that site, and raises the loss to at least the difference.
 func (l *Loss) With(others OtherCopies, here events.Mark) *Loss {
-	if l.Site != "" { // else no figure is stated
+	if l.Site != "" { // Site is the former primary; without it, the loss has no figures to qualify
 		l.NotCovered.Sites = slices.DeleteFunc(slices.Clone(others.MayWrite), func(site string) bool { return site == l.Site })
 	}
 	better := others.Better
@@ -143,8 +150,9 @@ func (j Journal) open(ctx context.Context) (*bus.Log, error) {
 	return b.ExistingLog(ctx, j.Stream)
 }
 
-// DeductShared takes the writes that both sides have out of the loss of one side, whose journal has diverged after common
-// and reaches to end. If the journals cannot be compared, the loss stays as it is.
+// DeductShared reduces the loss of discarding one of two diverged journals by the writes that both journals contain.
+// givenUp is the journal to discard, and kept is the other one. They diverged after the position common, and givenUp
+// reaches to end. If the journals cannot be compared, the loss stays as it is.
 func (l *Loss) DeductShared(ctx context.Context, givenUp, kept Journal, common, end events.Position) {
 	ours, err := givenUp.open(ctx)
 	if err != nil {

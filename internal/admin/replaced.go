@@ -12,9 +12,10 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// PromoteReplacing is a forced [Client.Promote] that also records which primary it replaces, so that the replaced site does
-// not come back as a primary. site is this site's UUID. recorded is false if a service of a release up to 0.3.0 took
-// part: its policy refuses the request for the record, and its other services ignore it.
+// PromoteReplacing promotes a directory by force, and records in the journal that the former primary is replaced, so
+// that the former primary does not come back as a primary. site is this site's UUID. recorded is false if that record
+// could not be made because a service runs release 0.3.0 or earlier. The policy service of such a release refuses the
+// request for the record, and its other services ignore the request.
 func (c *Client) PromoteReplacing(ctx context.Context, name events.DirectoryName, site string) (recorded bool, err error) {
 	d, err := c.promote(ctx, api.Promote{DirectoryName: name, Force: true, Replace: true})
 	if rpc.IsUnknownField(err) {
@@ -25,7 +26,8 @@ func (c *Client) PromoteReplacing(ctx context.Context, name events.DirectoryName
 		return false, err
 	}
 
-	// The last promotion in the history decides. An orderly one, which was already under way, needs no record.
+	// The last promotion in the journal's history decides. If a promotion without force was already under way and took
+	// effect instead, no record is needed.
 	history, err := api.HistoryRead.Call(ctx, c.HostOnce(d), api.HistoryRequest{Site: site})
 	for _, t := range history.Tags {
 		if t.Reason == events.TagForced || t.Reason == events.TagPromoted {
@@ -35,8 +37,9 @@ func (c *Client) PromoteReplacing(ctx context.Context, name events.DirectoryName
 	return recorded, err
 }
 
-// promote sends a promotion and waits for it. Policy refuses to promote a replaced primary, which it still counts as
-// primary, so that request goes to the directory's owner instead.
+// promote requests a promotion, and waits until the directory accepts writes here. The policy service refuses to
+// promote a replaced primary, because it still counts that directory as primary. A forced promotion of a replaced
+// primary is therefore sent to the directory's owner instead.
 func (c *Client) promote(ctx context.Context, r api.Promote) (api.Directory, error) {
 	d, err := api.MirrorPromote.Call(ctx, c, r)
 	if err == nil {
@@ -45,7 +48,7 @@ func (c *Client) promote(ctx context.Context, r api.Promote) (api.Directory, err
 	if fault.CodeOf(err) != fault.Busy {
 		return d, err
 	}
-	primary, _ := c.Resolve(ctx, r.DirectoryName) // without it, the refusal stands
+	primary, _ := c.Resolve(ctx, r.DirectoryName) // if this fails, policy's refusal is returned below
 	replaced := c.Replacement(ctx, primary)
 	switch {
 	case replaced == nil:
@@ -58,12 +61,14 @@ func (c *Client) promote(ctx context.Context, r api.Promote) (api.Directory, err
 	return primary, c.overrule(ctx, primary)
 }
 
-// Replacement returns nil unless a directory is a replaced primary, and its owner says so.
+// Replacement returns which site has replaced this site as the primary of a directory, and when. It returns nil if the
+// directory is not a replaced primary, or if its owner does not answer.
 func (c *Client) Replacement(ctx context.Context, d api.Directory) *api.Replacement {
 	return c.primaryStatus(ctx, d).Replaced
 }
 
-// primaryStatus returns the zero status unless a directory is primary, and its owner answers.
+// primaryStatus returns the status of a directory that is primary at this site. It returns the zero status if the
+// directory is not primary, or if its owner does not answer.
 func (c *Client) primaryStatus(ctx context.Context, d api.Directory) api.Status {
 	if d.Role != events.Master {
 		return api.Status{}
@@ -74,7 +79,8 @@ func (c *Client) primaryStatus(ctx context.Context, d api.Directory) api.Status 
 	return status
 }
 
-// ReplacedAmong is [Client.Replacement] for many directories, with one timeout for all, because a node may hang.
+// ReplacedAmong reports, by ID, which of the directories are replaced primaries. All requests share one timeout,
+// because a node may hang. A directory whose owner does not answer counts as not replaced.
 func (c *Client) ReplacedAmong(ctx context.Context, all []api.Directory) map[events.DirectoryID]bool {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
 	defer cancel()
@@ -86,7 +92,7 @@ func (c *Client) ReplacedAmong(ctx context.Context, all []api.Directory) map[eve
 	return replaced
 }
 
-// overrule promotes a replaced primary, and waits until it is open again.
+// overrule makes a replaced primary the primary again, and waits until its journal is open again and accepts writes.
 func (c *Client) overrule(ctx context.Context, d api.Directory) error {
 	if err := api.MirrorOverrule.Do(ctx, c.HostOnce(d), api.Nothing{}); err != nil {
 		return err
@@ -102,7 +108,8 @@ func (c *Client) overrule(ctx context.Context, d api.Directory) error {
 	}
 }
 
-// overruledLoss returns what a replaced primary lacks: all that the other site has written since its promotion.
+// overruledLoss returns what a forced promotion of a replaced primary would discard: everything that the site named by
+// has written since it was promoted. since is how long ago that was.
 func overruledLoss(by string, since time.Duration) *Loss {
 	return &Loss{Site: by, AtRisk: max(0, since.Seconds()), ByClocks: true, NotCovered: NotCovered{Clocks: true}}
 }

@@ -48,10 +48,12 @@ type DirectoryRestore struct {
 	job  api.Job
 }
 
-// BytesToAdd estimates how much data the directory has yet to get.
+// BytesToAdd estimates how many bytes the restore will still add to the directory.
 func (d *DirectoryRestore) BytesToAdd() uint64 {
 	b := d.Backup
-	return b.Bytes - min(b.Bytes, max(b.ExcessBytes, d.job.Cur)) // what the job has read may include the excess
+	// ExcessBytes is data of the backup that overwrites other data of it, and so takes no space. The bytes that the job
+	// has read (Cur) may include that excess, so only the larger of the two is subtracted.
+	return b.Bytes - min(b.Bytes, max(b.ExcessBytes, d.job.Cur))
 }
 
 // RestoreOptions say what a [Restore] is to do.
@@ -76,7 +78,8 @@ type Restore struct {
 	options RestoreOptions
 }
 
-// PlanRestore chooses the backups, and changes nothing.
+// PlanRestore chooses the backup to restore for each directory of a scope, and changes nothing. The result also has the
+// commands that would create the directories' former schedules again.
 func (c *Client) PlanRestore(ctx context.Context, o RestoreOptions) (*Restore, error) {
 	nodes := api.Watch(c.Repo(o.Repo), o.Timeout, nil)
 	chosen, err := api.RepoChoose.At(o.Repo).Call(ctx, nodes, o.BackupChooseRequest)
@@ -106,7 +109,8 @@ func (c *Client) PlanRestore(ctx context.Context, o RestoreOptions) (*Restore, e
 		if err != nil {
 			return nil, err
 		}
-		// A wider tree has other directories, whose snapshots and backups the schedule's counts might expire.
+		// A schedule of a wider tree is narrowed to the restored scope. Otherwise it might expire the snapshots and
+		// backups of that tree's other directories.
 		if !restored.Tree || !restored.Has(scope.DirectoryName) {
 			scope = restored
 		}
@@ -127,8 +131,10 @@ func (c *Client) PlanRestore(ctx context.Context, o RestoreOptions) (*Restore, e
 	return r, nil
 }
 
-// formerNames returns the names under which the recorded schedules refer to the repository that is called present here.
-// Each site names its repositories itself, so a name counts if its schedule has made one of the chosen backups.
+// formerNames returns the names under which the schedules that the backups record refer to the repository being
+// restored from. present is that repository's name at this site. Each site names its repositories itself, so the site
+// that made the backups may have used another name. Another name counts if a schedule with that repository name has
+// made one of the chosen backups.
 func formerNames(chosen api.BackupsChosen, present string) map[string]bool {
 	names := map[string]bool{}
 	for _, s := range chosen.Schedules {
@@ -144,7 +150,8 @@ func formerNames(chosen api.BackupsChosen, present string) map[string]bool {
 	return names
 }
 
-// Start creates what is missing of the pool and the directories, and starts or finds their jobs.
+// Start creates the pool and the directories that are missing, and starts a restore job for each directory, or finds
+// the job of an earlier run. A directory's failure is recorded in its state, and is not returned.
 func (r *Restore) Start(ctx context.Context) error {
 	if !r.options.DryRun {
 		ctx, cancel := context.WithTimeout(ctx, r.options.Timeout)
@@ -166,8 +173,9 @@ func (r *Restore) Start(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// refusal returns why the chosen backup does not give what was asked for, or nil. A real run tries a damaged one, because
-// its objects may have been put back.
+// refusal returns why the directory's chosen backup cannot restore what the user asked for, or nil. A backup that was
+// found damaged is refused only in a dry run. A real run tries it, because its lost objects may have been put back
+// since.
 func (d *DirectoryRestore) refusal(o RestoreOptions) error {
 	orSalvage := func(id string) string {
 		if id == "" {
@@ -186,7 +194,8 @@ func (d *DirectoryRestore) refusal(o RestoreOptions) error {
 	return nil
 }
 
-// Err returns an error if a directory has failed, or is left out because of damage.
+// Err returns an error if the restore of a directory has failed, or if a directory is left out because all its backups
+// are damaged.
 func (r *Restore) Err() error {
 	if failed := r.In(RestoreFailed); len(failed) > 0 {
 		return fault.New(failed[0].Code, "not restored: %d of %d directories, such as %s; the same command tries only those again",
@@ -197,7 +206,7 @@ func (r *Restore) Err() error {
 			continue
 		}
 		salvage := "restore that ID with --salvage, "
-		if out.Directory == "" { // its head is lost, and nothing can be read without that
+		if out.Directory == "" { // the backup's head, which names the directory, is lost, so nothing can be salvaged
 			salvage = ""
 		}
 		verify := hints.Command("backup", "verify", out.Damaged, "--repo", r.options.Repo)
@@ -208,8 +217,8 @@ func (r *Restore) Err() error {
 	return nil
 }
 
-// start starts or finds the job that restores one directory, and updates d. A dry run creates no directory, and leaves a
-// missing one planned.
+// start starts the job that restores one directory, or finds the job of an earlier run, and updates d. A dry run
+// creates no directory, and leaves a missing directory in the state RestorePlanned.
 func (r *Restore) start(ctx context.Context, d *DirectoryRestore, o RestoreOptions) error {
 	resolve := r.site.ResolveOrCreate
 	if o.DryRun {
@@ -228,7 +237,9 @@ func (r *Restore) start(ctx context.Context, d *DirectoryRestore, o RestoreOptio
 	}
 	host := r.site.Retry().To(api.Probe(r.site.HostOnce(directory), tooOld))
 	request := api.BackupResumeRequest{Repo: o.Repo, ID: d.Backup.ID, Bandwidth: o.Bandwidth, DryRun: o.DryRun}
-	if o.Until == 0 { // a directory stands for its own latest backup, but not for an earlier time
+	// Without a time (Until is 0), the latest backup is wanted. The very directory that this backup was made from, which
+	// History identifies, then counts as restored. It does not count as restored to an earlier time.
+	if o.Until == 0 {
 		request.History = d.Backup.History
 	}
 	resumed, err := api.BackupResume.Call(ctx, host, request)
@@ -256,7 +267,7 @@ func (d *DirectoryRestore) observe(job api.Job) error {
 	return nil
 }
 
-// Wait returns when no job runs any more, and reports their progress in bytes.
+// Wait returns when no restore job runs any more. Meanwhile it calls progress with the bytes of all jobs together.
 func (r *Restore) Wait(ctx context.Context, progress func(done, total uint64)) error {
 	for len(r.In(RestoreRunning)) > 0 && wait.Sleep(ctx, restorePollInterval) {
 		r.each(ctx, RestoreRunning, func(ctx context.Context, d *DirectoryRestore) error {
@@ -287,7 +298,8 @@ func (r *Restore) In(state RestoreState) []*DirectoryRestore {
 // opens only after several elections.
 const stepAttempts = 6
 
-// each takes a step for the directories in a state. One that fails stops no other.
+// each calls step concurrently for all directories in the given state. It repeats a step that timed out while the site
+// was still working on it. If a step fails, its directory is marked as failed, and the other directories continue.
 func (r *Restore) each(ctx context.Context, state RestoreState, step func(context.Context, *DirectoryRestore) error) {
 	var group errgroup.Group
 	group.SetLimit(restoreCallsMax)

@@ -15,8 +15,9 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// RetainedPoints returns the points of a directory that the site's running nodes retain, by time. With an error it still
-// returns those that it has found. A node that hangs uses up only half of the caller's time.
+// RetainedPoints returns the past states of a directory that the site's running nodes retain in their vaults, sorted by
+// time. With an error, it still returns the points that it has found. It uses at most half of the time until ctx's
+// deadline, so that a node that hangs leaves the caller time to continue.
 func (c *Client) RetainedPoints(ctx context.Context, d api.Directory) ([]api.RetainedPoint, error) {
 	site, err := api.SiteInfo.Call(ctx, c, api.Nothing{})
 	if err != nil {
@@ -34,7 +35,7 @@ func (c *Client) RetainedPoints(ctx context.Context, d api.Directory) ([]api.Ret
 			nodes = append(nodes, i.Node)
 		}
 	}
-	for _, old := range d.OldCopies { // so that a node which is down is named
+	for _, old := range d.OldCopies { // the directory's former nodes are asked too, so that the error names one that is down
 		nodes = append(nodes, old.Node)
 	}
 	slices.Sort(nodes)
@@ -52,7 +53,8 @@ func (c *Client) RetainedPoints(ctx context.Context, d api.Directory) ([]api.Ret
 	return points, cmp.Or(errs...)
 }
 
-// retainedAt is [Client.RetainedPoints] for one node.
+// retainedAt returns the past states of a directory that one node retains in its vaults. It fetches them page by page.
+// With an error, it still returns the points that it has received.
 func (c *Client) retainedAt(ctx context.Context, node string, id events.DirectoryID) (points []api.RetainedPoint, _ error) {
 	request := api.VaultRequest{Directory: id}
 	for {
@@ -73,8 +75,10 @@ func (c *Client) retainedAt(ctx context.Context, node string, id events.Director
 	}
 }
 
-// sortByTime sorts points that are in order within each vault. A mark without a time counts as of its vault's first point
-// with one. So a later vault, whose content a resync may have brought, never comes before an earlier one.
+// sortByTime sorts the retained points (past states) of several vaults by time. The points of each vault must be in
+// order already. A point that a user marked before its vault began has no time, and is sorted at the first time in that
+// vault. The points of a later vault, whose content may come from a resync, therefore never precede those of an earlier
+// vault.
 func sortByTime(points []api.RetainedPoint) {
 	first := map[api.VaultID]events.Instant{}
 	for _, p := range points {
@@ -84,9 +88,12 @@ func sortByTime(points []api.RetainedPoint) {
 	slices.SortStableFunc(points, func(a, b api.RetainedPoint) int { return cmp.Compare(timeOf(a), timeOf(b)) })
 }
 
-// FindMoment resolves at among the points that the site has retained, or else in the directory's history. The vault is
-// zero for the latter. timeout bounds the wait for a copy that may be beyond repair, and notef gets what the user should
-// know of the choice.
+// FindMoment finds the past state of a directory that at names by a time, a position or a user's mark. It looks among
+// the points that this site has retained in vaults, and otherwise in the history that the directory itself keeps. The
+// returned vault is zero if the state is in that history.
+//
+// If there are retained points, timeout bounds the request for the history, because the copy may be damaged beyond
+// repair. notef gets the remarks that the user should see about the choice.
 func (c *Client) FindMoment(
 	ctx context.Context, d api.Directory, at api.PointInTime, timeout time.Duration, notef func(string, ...any),
 ) (api.ResolvedPoint, api.VaultID, error) {
@@ -110,7 +117,7 @@ func (c *Client) FindMoment(
 		}
 	}
 
-	points, incomplete := c.RetainedPoints(ctx, d) // vaults outlast a setting that was lost
+	points, incomplete := c.RetainedPoints(ctx, d) // vaults may exist even if the setting d.Retain was lost
 	if d.Retain == 0 && len(points) == 0 {
 		return inHistory()
 	}
@@ -141,9 +148,10 @@ func (c *Client) FindMoment(
 	return api.ResolvedPoint{Time: cmp.Or(p.Time, p.PrimaryTime), Position: p.Position}, p.VaultID, nil
 }
 
-// choosePoint returns the retained point that at means, or nil if the directory's history is to decide. points are
-// ordered by time, and mirrored is the history's answer, or zero. Since the primary writes that history, its answer never
-// replaces a retained point.
+// choosePoint returns the retained point (a past state in a vault) that at names, or nil if the directory's own history
+// is to be used. points are ordered by time. mirrored is the position that the history gives for at, or zero. The
+// primary writes that history and could falsify it, so mirrored never replaces a retained point. If a mark's name leads
+// to several positions, choosePoint fails.
 func choosePoint(points []api.RetainedPoint, at api.PointInTime, mirrored events.Position, role events.Role) (*api.RetainedPoint, error) {
 	if at.Time != 0 {
 		return pointAtTime(points, at.Time, mirrored, role), nil
@@ -167,7 +175,10 @@ func choosePoint(points []api.RetainedPoint, at api.PointInTime, mirrored events
 	return first, nil
 }
 
-// pointAtTime is choosePoint for a time: the last point that this site had by then, outside a restore.
+// pointAtTime returns the last retained point (a past state in a vault) that this site had at the time at. It skips
+// points from the middle of a restore. It returns nil if the directory's own history is to be used instead. points are
+// ordered by time. mirrored is the position that the history gives for that time, or zero, and role is the directory's
+// role here.
 func pointAtTime(points []api.RetainedPoint, at events.Instant, mirrored events.Position, role events.Role) *api.RetainedPoint {
 	timed := slices.DeleteFunc(slices.Clone(points), func(p api.RetainedPoint) bool { return p.Time == 0 || p.Restoring })
 	firstLater := slices.IndexFunc(timed, func(p api.RetainedPoint) bool { return p.Time > at })
@@ -175,13 +186,14 @@ func pointAtTime(points []api.RetainedPoint, at events.Instant, mirrored events.
 	switch {
 	case len(timed) == 0:
 		return nil
-	case afterAll && role == events.Master && mirrored != 0: // this site has written the history since
+	case afterAll && role == events.Master && mirrored != 0: // this site, now the primary, wrote the later history itself
 		return nil
 	case afterAll:
 		return &timed[len(timed)-1]
 	case firstLater > 0:
 		return &timed[firstLater-1]
-	case timed[0].PrimaryTime <= at || mirrored > timed[0].Position: // nothing has changed between then and the first point
+	// The time is before the first point, but the directory did not change between that time and the first point.
+	case timed[0].PrimaryTime <= at || mirrored > timed[0].Position:
 		return &timed[0]
 	}
 	return nil

@@ -64,8 +64,8 @@ type Loss struct {
 	Bytes   uint64  `json:"bytes"`
 	Seconds float64 `json:"seconds"` // from the newest entry here to the newest there
 	Heard   float64 `json:"heard_seconds_ago"`
-	// AtRisk spans the two, and any time between them: whatever was written since the last contact is lost too, and cannot
-	// be counted.
+	// AtRisk is the whole period whose writes may be lost, in seconds: Seconds, Heard (the time since the last contact),
+	// and any time between them. Whatever was written since the last contact is lost too, and cannot be counted.
 	AtRisk float64 `json:"seconds_at_risk,omitempty"`
 	// ByClocks is set if the site could not measure those times, as after a restart, so that they rest on the time of day.
 	ByClocks bool `json:"by_clocks,omitempty"`
@@ -95,6 +95,8 @@ func (l Loss) String() string {
 	return strings.Join(append(texts, l.NotCovered.Texts()...), "; ")
 }
 
+// extent says, for the operator, how many writes of the former primary a forced promotion gives up, as far as that is
+// known.
 func (l Loss) extent() string {
 	if !l.Known && l.AtRisk > 0 {
 		return fmt.Sprintf("forced: gives up whatever site %s has written since it replaced this site %s ago", l.Site, quantity.Seconds(l.AtRisk))
@@ -113,10 +115,10 @@ func (l Loss) extent() string {
 	return fmt.Sprintf("forced: gives up %s (%s) of site %s, and whatever it %s", overview.Entries(l.Entries), known, l.Site, unheard)
 }
 
-// LossOf returns what a forced promotion of a replica or a replaced primary would discard. Its status has arrived at
-// the time read.
+// LossOf returns what a forced promotion of a replica or a replaced primary would discard. s is that copy's status, and
+// read is the time at which the status arrived. If the amount cannot be determined, the result's Known is false.
 func LossOf(s api.Status, read time.Time) *Loss {
-	ahead := s.Ahead
+	ahead := s.Ahead // what the primary had at the last contact, and this copy lacks
 	now := laterClock(s, read).Add(time.Since(read))
 	switch {
 	case s.Replaced != nil:
@@ -125,7 +127,7 @@ func LossOf(s api.Status, read time.Time) *Loss {
 		return overruledLoss(ahead.Site, now.Sub(ahead.ReplacedAt.Time()))
 	case ahead == nil || !ahead.Known:
 		return &Loss{}
-	case ahead.Measured: // the last contact is then dated by the host's clock alone
+	case ahead.Measured: // the host has measured the time from the last contact to s.Now, so only its clock is used
 		now = s.Now.Time().Add(time.Since(read))
 	}
 
@@ -141,13 +143,16 @@ func LossOf(s api.Status, read time.Time) *Loss {
 	}
 }
 
-// laterClock returns the later of a host's time and this machine's, so that one slow clock shortens no age.
+// laterClock returns the later of the host's time in a status and local, the time on this machine. An age that is
+// computed from the result is not too short if only one of the two clocks is slow.
 func laterClock(s api.Status, local time.Time) time.Time {
 	return max(s.Now, events.InstantOf(local)).Time()
 }
 
-// PromotionLoss returns how far a replica lags its primary's last known position. It returns nil if the directory is
-// not a replica; the promotion itself then reports that.
+// PromotionLoss returns what a forced promotion of a directory at this site would discard. For a replica, that is how
+// far it lags its primary's last known position. It returns nil if the directory is neither a replica nor a replaced
+// primary, which the promotion itself then reports. An empty Loss means that the amount is not known, and Doubtful is
+// set if the promotion will probably be refused.
 func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *Loss {
 	// Policy gets a longer timeout than the host, because the promotion has to wait for policy anyway.
 	resolveCtx, cancelResolve := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
@@ -193,7 +198,8 @@ type Impact struct {
 	NoSuccessor bool     // no other site could promote the directory
 }
 
-// DemotionImpact asks a primary what its demotion would do.
+// DemotionImpact returns what the demotion of a primary would do: which clients it would cut off, and whether no other
+// site could take over.
 func (c *Client) DemotionImpact(ctx context.Context, d api.Directory) (impact Impact) {
 	ctx, cancel := context.WithTimeout(ctx, 3*demotionGrace)
 	defer cancel()
@@ -227,8 +233,8 @@ func (c *Client) DemotionImpact(ctx context.Context, d api.Directory) (impact Im
 	return impact
 }
 
-// withoutAbsent removes the sessions of gateways that are away. A primary that returns after a fail-over still lists
-// those that another site serves by now.
+// withoutAbsent removes the sessions of gateways that are not connected, according to clients. A primary that returns
+// after a fail-over still lists the sessions of gateways that have since moved to another site.
 func withoutAbsent(sessions []api.Session, clients []api.KnownClient) []api.Session {
 	connected := map[string]bool{} // several clients may have one name
 	for _, c := range clients {
@@ -268,7 +274,8 @@ func (c *Client) LaggingSites(ctx context.Context, d api.Directory) []string {
 	}
 }
 
-// laggingNotes returns a note for each site that is not ready for an orderly promotion.
+// laggingNotes returns a note for each other site that cannot yet be promoted without force, because its replica has
+// not reached end or its state is not known. end is the last position in the demoted primary's journal.
 func laggingNotes(copies []api.PeerCopy, end events.Mark) []string {
 	var notes []string
 	for _, p := range copies {
@@ -297,8 +304,9 @@ func (c *Client) ResolveAtSite(ctx context.Context, name events.DirectoryName, k
 	return c.Resolve(ctx, name)
 }
 
-// YieldTo checks that the site keep is another site and is primary of a directory. If the directory is primary here
-// too, it demotes it. With unrelated, the directory at keep need only have the same name.
+// YieldTo prepares this site to discard its changes of a directory and follow the site named keep. It checks that keep
+// is another site, and is primary of the directory. If the directory is primary here too, YieldTo demotes it. If
+// unrelated is set, the directory at keep may be a namesake, with an unrelated history.
 func (c *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep string, unrelated bool) error {
 	site, err := api.SiteInfo.Call(ctx, c, api.Nothing{})
 	if err != nil {
@@ -319,7 +327,7 @@ func (c *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep st
 	}
 	for i := range copies {
 		if unrelated && copies[i].Site == keep {
-			copies[i].Other = false
+			copies[i].Other = false // Other marks a namesake, which the check below would refuse
 		}
 	}
 
@@ -327,7 +335,7 @@ func (c *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep st
 	if d.Role == events.Slave { // at the end of a chain, the primary may not be a peer
 		status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
 		following = status.Primary
-		open = err == nil && status.Stream != ""
+		open = err == nil && status.Stream != "" // only an open copy names its journal's stream
 	}
 	if err := checkKeptIsPrimary(name, d.Role, keep, following, open, copies); err != nil {
 		return err
@@ -360,11 +368,15 @@ func (c *Client) endOwnership(ctx context.Context, name events.DirectoryName) er
 	}
 }
 
-// checkKeptIsPrimary fails unless the site keep is primary of a directory, as far as this site can determine: otherwise
-// there is nothing to follow. role, following and open describe this site's copy: its role, the primary that it
-// follows, and whether it is open. A copy that is not open loses nothing, so it may be rebuilt when no site is primary.
+// checkKeptIsPrimary is called before this site discards its copy of a directory to follow the site named keep. It
+// fails if keep is not the directory's primary, as far as this site can determine, because there would be nothing to
+// follow.
+//
+// role is the role of this site's copy, following is the primary site that the copy follows, and open says whether the
+// copy is open. copies has the peers' reports of their copies. A copy that is not open loses nothing, so it may be
+// rebuilt even if no site is primary.
 func checkKeptIsPrimary(name events.DirectoryName, role events.Role, keep, following string, open bool, copies []api.PeerCopy) error {
-	owns := func(peer api.PeerCopy) bool { return peer.Role == events.Master && !peer.Other }
+	owns := func(peer api.PeerCopy) bool { return peer.Role == events.Master && !peer.Other } // Other marks a namesake
 	kept, keepIsPeer := lists.Find(copies, func(peer api.PeerCopy) bool { return peer.Site == keep })
 	primary, hasPrimary := lists.Find(copies, func(peer api.PeerCopy) bool { return owns(peer) && !peer.Replaced })
 	noOwnerKnown := role == events.Slave && !slices.ContainsFunc(copies, owns)
@@ -372,13 +384,13 @@ func checkKeptIsPrimary(name events.DirectoryName, role events.Role, keep, follo
 	case keepIsPeer && kept.Other:
 		return fault.New(fault.Busy, "site %s has another directory %s, which has nothing to do with the one here: `%s` follows it instead",
 			keep, name, hints.FollowNamesake(name, keep))
-	case keepIsPeer && kept.Replaced && hasPrimary: // the resync would take that site's history
+	case keepIsPeer && kept.Replaced && hasPrimary: // a resync would copy the current primary's history, not that of keep
 		return fault.New(fault.Busy, "site %s was replaced as the primary of %s, and site %s is primary: follow that one with --keep %[3]s",
 			keep, name, primary.Site)
 	case following == keep, keepIsPeer && owns(kept):
 		return nil
 	case !keepIsPeer && noOwnerKnown:
-		return nil // keep may be further along a chain, beyond this site's peers
+		return nil // keep may be further along a chain of replicas, beyond this site's peers
 	case !keepIsPeer:
 		return fault.New(fault.NotFound,
 			"no site %q is known here to be primary of %s; one that only receives from this site can be followed once a token of it was imported here (`%s`)",
@@ -393,8 +405,9 @@ func checkKeptIsPrimary(name events.DirectoryName, role events.Role, keep, follo
 	return fault.New(fault.Busy, "site %s is not primary of %s, so no site could follow it: `%s` makes it primary", keep, name, promote)
 }
 
-// CheckOldCopies sets Needed in each element of d.OldCopies that is still needed, to the reason. It queries the copies'
-// nodes, because policy's record is less precise.
+// CheckOldCopies finds out which of a directory's old copies, the files that it has left at its former nodes, are still
+// needed. For each such copy, it sets the field Needed in d.OldCopies to the reason. It asks the copies' nodes, because
+// the policy service's record is less precise.
 func (c *Client) CheckOldCopies(ctx context.Context, d api.Directory) {
 	b, err := c.Connect()
 	if err != nil {

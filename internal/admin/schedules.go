@@ -25,7 +25,8 @@ func ExplainNoSchedules(err error) error {
 	return err
 }
 
-// Schedules lists the schedules of the trees and directories within a scope. unknown says which could not be listed.
+// Schedules lists the schedules within a scope: those that apply to whole trees of directories, and those of each
+// directory. unknown has a message for each tree list or directory whose schedules could not be read.
 func (c *Client) Schedules(ctx context.Context, s Scope) (all []api.Schedule, unknown []string, err error) {
 	dirs, err := c.DirectoriesIn(ctx, s)
 	if err != nil {
@@ -61,7 +62,8 @@ func (c *Client) Schedules(ctx context.Context, s Scope) (all []api.Schedule, un
 	return all, unknown, nil
 }
 
-// schedulesOf returns the schedules in a host's answer, or an error if the answer cannot have any.
+// schedulesOf returns the schedules in a host's answer to a status request. It returns an error if the request failed,
+// or if the status cannot include schedules because the directory is not open or the host is too old.
 func schedulesOf(a Answer[api.Status]) ([]api.Schedule, error) {
 	if a.Err == nil && a.Reply.Contents == nil {
 		return nil, fault.New(fault.NotReady, "directory %s is not open, or its node runs a release without schedules; its state is %s",
@@ -70,14 +72,16 @@ func schedulesOf(a Answer[api.Status]) ([]api.Schedule, error) {
 	return a.Reply.Schedules, a.Err
 }
 
-// findSchedule returns the schedule of a name among those that only make backups, or among the others. It is zero if there
-// is none.
+// findSchedule returns the named schedule, or zero if there is none. If backupOnly is set, it searches only the
+// schedules that make backups without taking snapshots. Otherwise it searches only the other schedules.
 func findSchedule(all []api.Schedule, name string, backupOnly bool) api.Schedule {
 	found, _ := lists.Find(all, func(s api.Schedule) bool { return s.Name == name && s.BackupOnly == backupOnly })
 	return found
 }
 
-// RemoveSchedule removes a schedule of a directory's journal, or else one of this site that only backs it up.
+// RemoveSchedule removes the named schedule of a directory. It first tries the schedules in the directory's journal. If
+// the journal has no such schedule or this site is not primary, it tries the backup-only schedules, which this site's
+// policy service stores.
 func (c *Client) RemoveSchedule(ctx context.Context, directory events.DirectoryName, name string) error {
 	err := api.ScheduleRemove.Do(ctx, c.HostOf(directory), api.ScheduleRequest{Name: name})
 	if code := fault.CodeOf(err); code != fault.NotFound && code != fault.NotPrimary {
@@ -93,9 +97,9 @@ func (c *Client) RemoveSchedule(ctx context.Context, directory events.DirectoryN
 	return siteErr
 }
 
-// AwaitBackupOnly waits briefly until the host of a directory shows a change of a backup-only schedule, so that the next
-// command finds the change. The directory's own schedule of that name must have the settings want, or be gone if want is
-// nil.
+// AwaitBackupOnly waits briefly until the host of a directory shows a change of a backup-only schedule (one that takes
+// no snapshots), so that the next command sees the change. It waits until the directory's own schedule of that name has
+// the settings in want or, if want is nil, is gone.
 func (c *Client) AwaitBackupOnly(ctx context.Context, directory events.DirectoryName, name string, want *events.ScheduleSettings) {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
 	defer cancel()
@@ -113,8 +117,9 @@ func (c *Client) AwaitBackupOnly(ctx context.Context, directory events.Directory
 	}
 }
 
-// AwaitTreeSchedule waits briefly until the primary directories of a tree have its schedule of a name with the settings
-// want, or no longer have it if want is nil. It returns warnings about those where that has not happened, or has failed.
+// AwaitTreeSchedule waits briefly until a change of a schedule for a tree of directories has reached the tree's primary
+// directories. want has the new settings of the named schedule, and is nil if the schedule was removed. It returns a
+// warning for each directory that has not applied the change in time, or has a problem with the schedule.
 func (c *Client) AwaitTreeSchedule(ctx context.Context, tree Scope, name string, want *events.ScheduleSettings) (warnings []string) {
 	pending, err := c.primariesIn(ctx, tree)
 	if err != nil {
@@ -148,8 +153,9 @@ func (c *Client) AwaitTreeSchedule(ctx context.Context, tree Scope, name string,
 	return warnings
 }
 
-// followsTree reports whether a directory with these schedules has dealt with a change of a tree's schedule, and what is
-// unexpected about the outcome.
+// followsTree reports whether a directory has processed a change of the named schedule of a tree that contains it. all
+// has the directory's schedules. want has the new settings, and is nil if the schedule was removed. warning says what
+// is unexpected about the outcome, for example that the schedule fails or that another schedule takes precedence.
 func followsTree(all []api.Schedule, tree Scope, name string, want *events.ScheduleSettings) (done bool, warning string) {
 	has := findSchedule(all, name, false)
 	if has.LastBackup != nil && has.LastBackup.Error != "" {
@@ -167,9 +173,10 @@ func followsTree(all []api.Schedule, tree Scope, name string, want *events.Sched
 	return has.Overdue || applied, has.Error
 }
 
-// CallTree sends a request about a schedule to some directories of a tree. selects chooses them, given a directory's
-// schedule of that name, which is zero if it has none, and its role. A replica's schedule is one that only makes backups.
-// A primary whose schedules cannot be read gets that error as its answer. The answers are in the order of the directories.
+// CallTree sends a request about the named schedule to some of the directories in a tree, and returns their answers in
+// the order of the directories. selects chooses the directories. It gets a directory's role and its schedule of that
+// name, which is zero if there is none. For a replica, that is the schedule that only makes backups. A primary whose
+// schedules cannot be read is sent nothing, and gets that error as its answer.
 func CallTree[Body any](ctx context.Context, c *Client, tree Scope, name string, selects func(api.Schedule, events.Role) bool,
 	request api.HostRequest[Body, api.ScheduleResult], body Body,
 ) ([]Answer[api.ScheduleResult], error) {
@@ -199,8 +206,9 @@ func CallTree[Body any](ctx context.Context, c *Client, tree Scope, name string,
 	return answers, calls.Wait()
 }
 
-// Yields reports whether a directory's schedule, which may be zero, gives way to one of the same name of the tree. A
-// directory's own does not, nor that of a nearer tree.
+// Yields reports whether a schedule for the tree s would apply to a directory in it that currently has the schedule
+// has, of the same name. has is zero if the directory has no such schedule. A directory's own schedule takes precedence
+// over the tree's, and so does the schedule of a tree further inside.
 func (s Scope) Yields(has api.Schedule) bool {
 	return has.Name == "" || (has.Tree != "" && len(has.Tree) <= len(s.String()))
 }

@@ -77,8 +77,9 @@ func ParseFilter(args []string) (Scope, error) {
 	return ParsePoolScope(args[0])
 }
 
-// Select returns the directories within the scope of an optional argument. It fails if a directory or a tree matches
-// nothing. A site, or a pool that is named alone, may be empty.
+// Select returns the directories in all that an optional argument selects. The argument is a pool, a directory, or a
+// tree such as POOL/DIR/... . Select fails if a directory or a tree matches nothing. Without an argument, or for a
+// pool's name alone, the result may be empty.
 func Select(all []api.Directory, args []string) ([]api.Directory, error) {
 	s, err := ParseFilter(args)
 	if err != nil {

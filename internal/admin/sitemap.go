@@ -28,7 +28,8 @@ func (c *Client) SiteMap(ctx context.Context) (overview.Map, error) {
 	return m, nil
 }
 
-// mapWithoutPolicy calls readMap if err means that no policy service runs. Otherwise it returns err, explained.
+// mapWithoutPolicy handles err, the error of a request for the site's map. If err means that no policy service runs, it
+// derives the map from the control streams. Otherwise it returns err with an explanation.
 func (c *Client) mapWithoutPolicy(ctx context.Context, err error) (overview.Map, error) {
 	if err = c.policyError(ctx, api.SiteInfo, err); !rpc.IsNoResponder(err) {
 		return overview.Map{}, err
@@ -36,7 +37,9 @@ func (c *Client) mapWithoutPolicy(ctx context.Context, err error) (overview.Map,
 	return c.readMap(ctx, err)
 }
 
-// readMap derives policy's map from the control streams. If they are unreadable, it returns policyErr.
+// readMap derives the map of the site (its pools, peers and directories) from the control streams, for when the policy
+// service does not answer. If the streams are unreadable, it returns policyErr, the error of the request to that
+// service.
 func (c *Client) readMap(ctx context.Context, policyErr error) (overview.Map, error) {
 	state, err := c.readState(ctx, policyErr)
 	if err != nil {
@@ -54,7 +57,9 @@ func (c *Client) readMap(ctx context.Context, policyErr error) (overview.Map, er
 	return m, err
 }
 
-// readState folds the control streams as policy does, and sets fromLog. If that fails, it returns policyErr.
+// readState computes the site's state by folding the control streams, for when the policy service does not answer. It
+// sets c.fromLog to record that. If the streams cannot be read, it returns policyErr, the error of the request to that
+// service.
 func (c *Client) readState(ctx context.Context, policyErr error) (api.SiteState, error) {
 	b, err := c.Connect()
 	if err != nil {
@@ -74,7 +79,8 @@ func (c *Client) readState(ctx context.Context, policyErr error) (api.SiteState,
 	return state, nil
 }
 
-// withheldVote returns an error if the site waits for the vote of one of its NATS servers. No service runs then.
+// withheldVote returns an error, with advice for the operator, if the site's cluster is stuck because one of its
+// embedded NATS servers refuses to vote in elections. No service can run in that state.
 func (c *Client) withheldVote(ctx context.Context, nc *nats.Conn) error {
 	if !strings.HasPrefix(nc.ConnectedClusterName(), events.EmbeddedCluster) {
 		return nil

@@ -30,7 +30,8 @@ func (c *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, 
 	if err == nil && !all && m.DirectoryCount() > briefAbove {
 		if brief, complete, err := overview.FetchBrief(ctx, b.Conn(), m.Site.Instances); complete && err == nil {
 			if brief.NeedsDirectories() {
-				m.Directories, _ = overview.FetchDirectories(ctx, b.Conn()) // without them, commands have narrower scopes
+				// An error is tolerated: without the list, the suggested commands only cover fewer directories each.
+				m.Directories, _ = overview.FetchDirectories(ctx, b.Conn())
 			}
 			survey := c.surveyOf(ctx, m, brief.Rows, brief.Reports)
 			survey.SingleMasters = brief.SingleMasters
@@ -54,7 +55,8 @@ func (c *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, 
 	return survey, nil
 }
 
-// surveyOf completes a survey with the details, which need further requests.
+// surveyOf builds the survey of a site from its map, the rows of its directories and its hosts' reports. It fetches the
+// remaining details, which need further requests.
 func (c *Client) surveyOf(ctx context.Context, m overview.Map, rows []overview.Row, reports overview.Reports) Survey {
 	details := overview.FetchDetails(ctx, c.bus.Conn(), c.cfg.Timeouts.Details)
 	survey := overview.Survey{At: m.Now(), Map: m, Rows: rows, Reports: reports, Details: details, FromLog: c.fromLog}
@@ -63,7 +65,8 @@ func (c *Client) surveyOf(ctx context.Context, m overview.Map, rows []overview.R
 	return Survey{Survey: survey}
 }
 
-// MirrorStates returns the state of the directories that [POOL[/DIR]] selects.
+// MirrorStates returns the mirroring state of the directories that args selects. args is empty for the whole site, or
+// has one POOL or POOL/DIR.
 func (c *Client) MirrorStates(ctx context.Context, args []string) ([]overview.Mirror, error) {
 	dirs, err := c.Directories(ctx, args)
 	if err != nil {
@@ -82,8 +85,9 @@ func (c *Client) MirrorStates(ctx context.Context, args []string) ([]overview.Mi
 // errNodeHangs is reported for the directories of an unresponsive node.
 var errNodeHangs = errors.New("the node that holds it does not answer")
 
-// directoryRows returns a row for each directory, and the hosts' reports from which it built them. It queries the
-// directories that no report covers individually. If instances is empty, it requests no reports.
+// directoryRows returns a status row for each directory, and the reports from which it built the rows. Each of the
+// running services in instances sends one report for all the directories that it hosts. A directory that no report
+// covers is queried individually. If instances is empty, all directories are queried individually.
 func (c *Client) directoryRows(
 	ctx context.Context, directories []api.Directory, instances []api.Instance,
 ) ([]overview.Row, overview.Reports) {

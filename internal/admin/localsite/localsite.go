@@ -54,7 +54,8 @@ type Announcement struct {
 // ErrNone means that no server announces itself for an address.
 var ErrNone = errors.New("no site announces itself at this address")
 
-// socketName returns the name of the socket for HOST:PORT. ok is false unless that is on loopback.
+// socketName returns the name of the abstract unix socket at which the server at HOST:PORT tells local commands where
+// its key is. ok is false unless the address is on loopback and the system is Linux.
 func socketName(address string) (name string, ok bool) {
 	numeric := strings.Replace(strings.ToLower(address), "localhost:", "127.0.0.1:", 1)
 	at, err := netip.ParseAddrPort(numeric)
@@ -62,8 +63,9 @@ func socketName(address string) (name string, ok bool) {
 	return "@tidemark/nats/" + at.String(), ok
 }
 
-// Announce answers the commands that address a loopback HOST:PORT, until stop is called. The caller must be listening
-// at that address.
+// Announce tells the commands on this host how to connect to the server at a loopback HOST:PORT, until stop is called.
+// It sends each command the result of current, through an abstract unix socket. The caller must be listening at that
+// address.
 func Announce(ctx context.Context, address string, current func() Announcement) (stop func(), err error) {
 	name, ok := socketName(address)
 	if !ok {
@@ -72,7 +74,8 @@ func Announce(ctx context.Context, address string, current func() Announcement) 
 	return answer(ctx, name, current)
 }
 
-// answer sends the current value to each caller of a socket, until stop is called.
+// answer listens on the named unix socket, and sends the result of current as JSON to each process that connects, until
+// stop is called.
 func answer[T any](ctx context.Context, name string, current func() T) (stop func(), err error) {
 	l, err := new(net.ListenConfig).Listen(ctx, "unix", name)
 	if err != nil {
@@ -121,7 +124,9 @@ func KeyFile(ctx context.Context, natsURL string) (string, error) {
 	return a.Key, err
 }
 
-// ask returns the announcement for a URL, and the user of the process that has made it.
+// ask asks the server on this host that listens at natsURL where its operator's key is. It returns that announcement
+// and the user ID of the process that made it. It returns [ErrNone] unless the URL is a plain loopback URL with such a
+// server.
 func ask(ctx context.Context, natsURL string) (a Announcement, announcer uint32, _ error) {
 	u, err := url.Parse(natsURL)
 	if err != nil || u.Scheme != "nats" || u.User != nil {
@@ -151,7 +156,8 @@ func ask(ctx context.Context, natsURL string) (a Announcement, announcer uint32,
 	return a, announcer, nil
 }
 
-// options returns the options for an announcement that a process of the given user has made.
+// options returns the NATS options that connect with the announced key, and trust only the announced certificate.
+// announcer is the user ID of the process that made the announcement.
 func (a Announcement) options(announcer uint32) ([]nats.Option, error) {
 	trusted := x509.NewCertPool()
 	hasControlCharacter := strings.ContainsFunc(a.Key, func(r rune) bool { return r < ' ' })
@@ -165,8 +171,9 @@ func (a Announcement) options(announcer uint32) ([]nats.Option, error) {
 	return append(key.Options(), nats.Secure(&tls.Config{RootCAs: trusted, ServerName: a.ServerName, MinVersion: tls.VersionTLS12})), nil
 }
 
-// readKey reads a key that belongs to the announcer. It checks the open file, because the path may lead elsewhere at
-// any moment.
+// readKey reads the key file that a local server process has named. announcer is the user ID of that process, which
+// must own the file or be root. readKey checks the owner on the open file, because the path could be redirected between
+// a check and the opening.
 func readKey(path string, announcer uint32) (*keys.Key, error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK|syscall.O_NOCTTY, 0) // a pipe must not block
 	if err != nil {

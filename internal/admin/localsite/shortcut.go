@@ -29,7 +29,8 @@ import (
 // dialTimeout bounds the wait for a name, and for each of its addresses. It is the default of NATS clients.
 const dialTimeout = 2 * time.Second
 
-// shortcutName returns the name of the socket for HOST:PORT. ok is false for loopback, which needs no shortcut.
+// shortcutName returns the name of the abstract unix socket that tells local gateways which loopback address to use
+// instead of a site's public HOST:PORT. ok is false if HOST:PORT is on loopback already, or if the system is not Linux.
 func shortcutName(address string) (name string, ok bool) {
 	address = strings.ToLower(address)
 	_, loopback := socketName(address)
@@ -37,8 +38,9 @@ func shortcutName(address string) (name string, ok bool) {
 	return fmt.Sprintf("@tidemark/shortcut/%x", sha256.Sum256([]byte(address))), runtime.GOOS == "linux" && !loopback
 }
 
-// OpenShortcut has serve take the connections for HOST:PORT that come from this host, until stop is called. It does nothing
-// if that address has no shortcut.
+// OpenShortcut opens a shortcut for a site's public HOST:PORT: a loopback listener that a gateway on this host uses
+// instead of that address, so that it needs no network. It passes the listener to serve, and tells local processes its
+// port until stop is called. It does nothing if the address is on loopback already, or if the system is not Linux.
 func OpenShortcut(ctx context.Context, address string, serve func(net.Listener) (stop func())) (stop func(), _ error) {
 	name, ok := shortcutName(address)
 	if !ok {
@@ -67,8 +69,9 @@ type Dialer struct {
 	lookups    sync.Map // of *lookup by host, until a call has taken the result
 }
 
-// NewDialer returns a dialer that takes the shortcuts of this process's user. Root also takes those of the owner of its
-// key's file, because it trusts that user anyway.
+// NewDialer returns a dialer that reaches a site on this host through the site's loopback listener (its shortcut),
+// provided that the site runs as this process's user. If this process runs as root, the site may also run as the owner
+// of keyFile, because root trusts that user's key anyway.
 func NewDialer(keyFile string) *Dialer {
 	users := []int{os.Geteuid()}
 	if info, err := os.Stat(keyFile); err == nil && users[0] == 0 {
@@ -79,7 +82,8 @@ func NewDialer(keyFile string) *Dialer {
 	return &Dialer{users: users, lookupHost: net.DefaultResolver.LookupHost}
 }
 
-// Dial implements [nats.CustomDialer].
+// Dial implements [nats.CustomDialer]. If a site on this host offers a loopback listener in place of the address, Dial
+// connects to that listener. Otherwise it tries the host's addresses in random order.
 func (d *Dialer) Dial(network, address string) (conn net.Conn, err error) {
 	ctx := context.Background()
 	dialer := net.Dialer{Timeout: dialTimeout}
@@ -124,7 +128,8 @@ func (publicAddress) Network() string { return "tcp" }
 // String implements [net.Addr].
 func (a publicAddress) String() string { return string(a) }
 
-// shortcut returns the loopback address that stands for HOST:PORT, if a trusted user names one.
+// shortcut returns the loopback address that a site on this host offers in place of its public HOST:PORT. ok is false
+// if there is no such offer, or if the offering process does not belong to one of the trusted users in d.users.
 func (d *Dialer) shortcut(ctx context.Context, address string) (local netip.AddrPort, ok bool) {
 	name, ok := shortcutName(address)
 	if !ok {
@@ -151,7 +156,8 @@ type lookup struct {
 	err       error
 }
 
-// resolve returns at least one address of a host, or an error.
+// resolve returns at least one address of a host, or an error. It waits for the name server for at most dialTimeout. A
+// slower lookup continues in the background, and a later call gets its result.
 func (d *Dialer) resolve(ctx context.Context, host string) ([]string, error) {
 	if _, err := netip.ParseAddr(host); err == nil {
 		return []string{host}, nil

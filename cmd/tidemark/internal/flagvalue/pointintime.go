@@ -170,7 +170,8 @@ func checkLocalZone() error {
 	return nil
 }
 
-// checkZone compares the value of TZ with the zone that Go has loaded.
+// checkZone fails if Go has fallen back to UTC because it does not know the zone that tz, the value of TZ, names.
+// loaded is the zone that Go has loaded.
 func checkZone(tz string, loaded *time.Location) error {
 	meansUTC := regexp.MustCompile(`(?i)^:?((UTC|GMT)([+-]?0+)?)?$`).MatchString(tz)
 	if loaded.String() != "UTC" || meansUTC {
@@ -179,7 +180,8 @@ func checkZone(tz string, loaded *time.Location) error {
 	return fmt.Errorf("TZ=%q is not a known time zone: name one like Europe/Berlin, or write date, time and offset", tz)
 }
 
-// namesZone reports whether a text that [parseTimestamp] accepts means the same time in every zone.
+// namesZone reports whether a timestamp names its time zone, and so means the same instant everywhere. The text must be
+// one that [parseTimestamp] accepts.
 func namesZone(text string) bool {
 	here, _ := parseTimestamp(text, time.UTC)
 	elsewhere, _ := parseTimestamp(text, time.FixedZone("", 1))

@@ -64,9 +64,9 @@ func (p *process) startAddresses(ctx context.Context) (natsAddresses, error) {
 	return plan, err
 }
 
-// openShortcuts opens a local socket for each address that the site puts into its tokens. A gateway on this host
-// connects to that socket instead of the address, and so reaches the site without the network. A node of a cluster
-// opens no such socket, because its gateway must be free to choose another node.
+// openShortcuts opens a shortcut for each address that the site puts into its tokens. A shortcut is a loopback listener
+// that a gateway on this host uses instead of the address, so that it reaches the site without the network. A node of a
+// cluster opens no shortcut, because its gateway must be free to choose another node.
 func (p *process) openShortcuts(ctx context.Context) {
 	if p.member() != nil {
 		return
