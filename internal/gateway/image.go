@@ -559,7 +559,7 @@ func (i *Image) release(done func(error)) {
 // Writing (the right alone), and Reserving (open without the right).
 //
 // writerLeft means that the user was a writer and will not return. If no other writer remains, modeToKeep also forgets
-// that the right was handed over to another client, because no writer here could be surprised by that client's writes.
+// any hand-over of the right to another client, so that the other client's writes no longer make the hold fail.
 func (l *link) modeToKeep(h *hold, writerLeft bool) events.HoldMode {
 	switch m := l.mappedWriter(h); {
 	case h.writers > 0, m != nil && m.session != nil: // a writer is connected

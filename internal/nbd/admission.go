@@ -90,7 +90,9 @@ func positiveOr[T int | time.Duration](value, fallback T) T {
 // defaults have the same ratio.
 const stuckConnections = 8
 
-// within lowers l to the budget of a process. A connection can still send one request that exceeds its own limit.
+// within returns the limits lowered to fit the memory budget b of the process; a zero field of b lowers nothing.
+// BytesPerConn may end up smaller than the largest request. Such a request is still served, when it is the only request
+// of its connection.
 func (l Limits) within(b memory.Budget) Limits {
 	l.Connections = memory.Cap(l.Connections, b.Connections)
 	l.BytesTotal = max(memory.Cap(l.BytesTotal, b.Requests), memoryFor(l.PayloadMax))
@@ -132,8 +134,9 @@ type clientConn struct {
 	evicted   bool
 }
 
-// admit registers c's handshake. If that evicts another connection, the caller must abort it. ok is false if c is
-// refused.
+// admit registers a new connection that begins its handshake. If too many handshakes are in progress, admit evicts the
+// oldest and returns it, and the caller must abort that connection. ok is false if c is refused, because too many
+// evicted connections have not ended yet.
 func (a *admission) admit(c *clientConn) (evicted *clientConn, ok bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

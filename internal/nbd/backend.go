@@ -147,8 +147,9 @@ func Client(ctx context.Context) string {
 	return client
 }
 
-// User identifies the program of a client, from the context of [Exports.Open]. Connections have the same user only
-// if they are known to come from one process, which takes a unix socket. For any other context it returns "".
+// User returns a text that identifies the client's program. ctx must be the context of [Exports.Open]; for any other
+// context the result is "". Two connections get the same text only if they are known to come from one process, and that
+// can be known only on a unix socket.
 func User(ctx context.Context) string {
 	user, _ := ctx.Value(userKey{}).(string)
 	return user
@@ -164,7 +165,8 @@ func Process(ctx context.Context) int {
 // own accord. Otherwise it may still use the export, or has died with it in use.
 func Disconnected(ctx context.Context) bool { return ctx.Value(disconnectedKey{}) == true }
 
-// withUser adds the results of [User] and [Process] to a context.
+// withUser returns ctx with the identity of the client at the other end of conn, which [User] and [Process] read. The
+// identity is the client's process if a unix socket reveals it, and otherwise is unique to the connection.
 func withUser(ctx context.Context, conn net.Conn) context.Context {
 	socket, isUnix := socketOf(conn).(*net.UnixConn)
 	if !isUnix {
@@ -185,10 +187,11 @@ func clientOf(conn net.Conn) string {
 	return conn.RemoteAddr().String()
 }
 
-// Errno returns the protocol's number for a device's error: that of a [wire.Errno] in its chain, or else the one for
-// its fault code. A cancelled context means that the server is stopping, and becomes ESHUTDOWN. Unknown errors become
-// EIO. So does a lost quorum: ESHUTDOWN would make the client leave a session that can still read, and will be able to
-// write again.
+// Errno returns the NBD error number for a device's error. If err wraps a [wire.Errno], that is the result. Otherwise
+// the error's fault code decides. A cancelled context means that the server is stopping, and becomes ESHUTDOWN.
+//
+// Unknown errors become EIO. A lost quorum deliberately becomes EIO too: ESHUTDOWN would make the client leave a
+// session that can still read, and that will be able to write again.
 func Errno(err error) wire.Errno {
 	var errno wire.Errno
 	switch {

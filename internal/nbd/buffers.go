@@ -37,7 +37,8 @@ type buffers struct {
 // pooledPart is the part of a limited process's budget for requests that a pooled buffer may have.
 const pooledPart = 32
 
-// classOf returns the class of buffers for n bytes.
+// classOf returns the size class of the smallest pooled buffer that holds n bytes. Class 0 has 4 KiB, and each further
+// class has twice as much.
 func classOf(n int) int {
 	if n <= 1<<smallestShift {
 		return 0
@@ -54,14 +55,15 @@ func memoryFor(n int) int {
 	return 1 << (classOf(n) + smallestShift)
 }
 
-// get returns a buffer for n bytes (up to largestPayload) after the headroom. It is not cleared.
+// get returns a buffer with room for n bytes of data, from the pool if possible. n is at most largestPayload. The data
+// follows the headroom, a few bytes that are kept free for a reply's header. The buffer is not cleared.
 func (p *buffers) get(n int) *buffer {
 	class := classOf(n)
 	if b, ok := p.classes[class].Get().(*buffer); ok {
 		return b
 	}
 	size := 1 << (class + smallestShift)
-	if size > p.pooledMax {
+	if size > p.pooledMax { // too large to be pooled, so earlier buffers of this size are garbage
 		p.guard.MakeRoom(size)
 	}
 	length := headroom + size
@@ -90,8 +92,9 @@ const (
 	largeSocketsMax = 64
 )
 
-// growSocketBuffer gives the session's unix socket a large buffer, if a READ of n bytes benefits from it and the limit
-// allows. Only the reader calls it.
+// growSocketBuffer enlarges the kernel's send buffer of the session's unix socket when the client sends a large READ,
+// of n bytes. With the default buffer, server and client would wake each other for every such reply. Only a limited
+// number of sessions get the large buffer. Only the goroutine that reads requests may call growSocketBuffer.
 func (s *session) growSocketBuffer(n uint32) {
 	if n <= takeMax || s.largeSocket {
 		return

@@ -20,8 +20,9 @@ type metaContext struct {
 	unlisted bool   // offered only to a client that requests its full name
 }
 
-// offered returns the metadata contexts of h.dev. It includes the dirty bitmaps only if bitmaps is set, because
-// [Device.Bitmaps] may block.
+// offered returns the NBD metadata contexts of the device that the handshake has open. Each is a kind of information
+// that BLOCK_STATUS can report: allocation, or a dirty bitmap. The dirty bitmaps are included only if bitmaps is set,
+// because [Device.Bitmaps] may block.
 func (h *handshake) offered(ctx context.Context, bitmaps bool) []metaContext {
 	dev := h.dev
 	all := []metaContext{{
@@ -46,8 +47,9 @@ func (h *handshake) offered(ctx context.Context, bitmaps bool) []metaContext {
 
 func isBitmap(name string) bool { return strings.HasPrefix(name, wire.DirtyBitmap) }
 
-// selected returns the contexts that the client chose. A session keeps them even if they are renamed later. A context
-// that has vanished since it was selected answers with an error, because the server has already confirmed it.
+// selected returns the metadata contexts, such as dirty bitmaps, that the client chose with SET_META_CONTEXT. A session
+// keeps them even if they are renamed later. A context may have vanished since the client chose it. The server has
+// already confirmed that context, so it stays in the list, and answers every query with an error.
 func (h *handshake) selected(ctx context.Context) []metaContext {
 	names := h.meta.contexts
 	byName := make(map[string]metaContext)
@@ -67,7 +69,8 @@ func (h *handshake) selected(ctx context.Context) []metaContext {
 	return out
 }
 
-// answerMetaContext answers LIST_META_CONTEXT and SET_META_CONTEXT.
+// answerMetaContext answers the NBD options LIST_META_CONTEXT and SET_META_CONTEXT. With them, a client lists or
+// selects what BLOCK_STATUS reports for an export: allocation, or dirty bitmaps.
 func (h *handshake) answerMetaContext(ctx context.Context, opt wire.Option, data []byte) {
 	set := opt == wire.OptSetMetaContext
 	if set { // a SET voids the previous selection, even if it fails
@@ -120,7 +123,8 @@ func listed(name string, queries map[string]bool) bool {
 	return queries[namespace+":"] || (queries[wire.DirtyBitmap] && isBitmap(name))
 }
 
-// parseQueries reads the export's name and the queries.
+// parseQueries decodes the data of a LIST_META_CONTEXT or SET_META_CONTEXT option. It returns the export's name, and
+// the set of metadata contexts that the client asks for, each in the form NAMESPACE:NAME.
 func parseQueries(data []byte) (name string, queries map[string]bool, err error) {
 	r := optionReader{b: data}
 	name = r.string()

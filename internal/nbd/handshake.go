@@ -52,8 +52,9 @@ type negotiated struct {
 	contexts   []metaContext
 }
 
-// run negotiates until the client enters transmission. Any error means that the
-// connection is to be closed; no device is open then.
+// run performs the NBD handshake: it answers the client's options until the client has chosen an export and begins to
+// send I/O requests. It returns the open device with the agreed parameters. After any error the caller must close the
+// connection, and no device is open.
 func (h *handshake) run(ctx context.Context) (_ *negotiated, err error) {
 	defer func() {
 		if err != nil {
@@ -161,8 +162,9 @@ func (h *handshake) readOption() (opt wire.Option, data []byte, ok bool, err err
 	return opt, data, true, nil
 }
 
-// answer executes one option, and leaves its answers in h.out. It returns the negotiated parameters if the client
-// enters transmission.
+// answer executes one option of the NBD handshake, and leaves the replies in h.out for the caller to send. If the
+// option ends the handshake by opening an export, answer returns the negotiated parameters. If both results are nil,
+// the handshake continues. An error ends the connection.
 func (h *handshake) answer(ctx context.Context, opt wire.Option, data []byte) (*negotiated, error) {
 	if h.needsTLS() && opt != wire.OptStartTLS && opt != wire.OptAbort {
 		if opt == wire.OptExportName {
@@ -200,8 +202,10 @@ func (h *handshake) answer(ctx context.Context, opt wire.Option, data []byte) (*
 	return nil, nil
 }
 
-// refuseFull refuses an option because the limit of sessions is reached, so that the client can report the reason.
-// EXPORT_NAME cannot be refused, so then it returns err, which closes the connection.
+// refuseFull handles err, the reason why the server has not admitted a new session. If the limit of sessions is
+// reached, it replaces the pending replies to the option by a refusal that the client can show, and returns nil.
+// Otherwise it returns err, which closes the connection. It does the same for EXPORT_NAME, because that option has no
+// error reply.
 func (h *handshake) refuseFull(opt wire.Option, err error) error {
 	if !errors.Is(err, errFull) || opt == wire.OptExportName {
 		return err
@@ -225,7 +229,8 @@ func (h *handshake) refuse(opt wire.Option, kind wire.OptReply, text string) {
 	h.reply(opt, kind, []byte(text))
 }
 
-// refuseFor refuses for an error of [Exports].
+// refuseFor refuses an option because listing or opening an export has failed with err. The reply's kind and text
+// depend on err.
 func (h *handshake) refuseFor(opt wire.Option, err error) {
 	kind := refusalReply(err)
 	text := "the export cannot be served"

@@ -77,9 +77,9 @@ func (in *inbox) take(n int) ([]byte, error) {
 	return b, nil
 }
 
-// read fills p, first from the inbox and then directly from the connection. It may overwrite up to [wire.RequestSize]
-// bytes of p's spare capacity: it also reads the next request's header if that has arrived, so that one system call
-// serves a large WRITE.
+// read fills p with the data of a large WRITE: first with the bytes that the inbox has already read ahead, and then
+// directly from the connection. To save a system call, it also fetches the next request's header if that has arrived.
+// So it may overwrite up to [wire.RequestSize] bytes of p's spare capacity.
 func (in *inbox) read(p []byte) error {
 	in.large = true
 	for len(p) > 0 {
@@ -115,14 +115,16 @@ func (in *inbox) discard(n uint64) error {
 	return nil
 }
 
-// fill reads the available bytes, at least one.
+// fill reads from the connection into the inbox's buffer. It waits until at least one byte has arrived.
 func (in *inbox) fill() error {
 	if in.r == in.w {
 		in.r = 0
 		in.w = 0
 	}
 	space := in.buf[in.w:]
-	if in.large { // another large payload is likely to follow, and would have to be copied out of the inbox
+	// After a large WRITE, another one is likely. Read only its header, so that its data need not be copied out of the
+	// inbox.
+	if in.large {
 		space = space[:min(len(space), wire.RequestSize)]
 		in.large = false
 	}
@@ -171,7 +173,8 @@ func (in *inbox) watchHangup(gone func()) (stop func()) {
 	}
 }
 
-// waitForHangup waits until the other end of conn is closed, and reports true, or until the read deadline passes.
+// waitForHangup waits, without consuming any data, until the client closes its end of conn, and then returns true. It
+// returns false if the read deadline passes first, or if conn is not a socket.
 func waitForHangup(conn net.Conn) bool {
 	c, ok := socketOf(conn).(syscall.Conn)
 	if !ok {

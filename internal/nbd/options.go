@@ -10,8 +10,8 @@ import (
 	"tidemark/internal/nbd/wire"
 )
 
-// open returns the device of an export, and caches it in h.dev. The empty name means the only export, if there is
-// exactly one.
+// open opens the named export during the handshake. The device stays open in h.dev, so that later options for the same
+// export reuse it. The empty name means the only export, if there is exactly one.
 func (h *handshake) open(ctx context.Context, name string) (Device, error) {
 	if len(name) > wire.StringMax || !utf8.ValidString(name) {
 		return nil, fault.New(fault.NotFound, "no export can have this name")
@@ -42,8 +42,8 @@ func (h *handshake) open(ctx context.Context, name string) (Device, error) {
 	return dev, nil
 }
 
-// openContext limits the wait for an export. It ends before the handshake's deadline, so that there is time to send the
-// client the reason.
+// openContext returns the context for opening an export, which may have to wait. That context ends a little before the
+// handshake's deadline, so that there is still time to tell the client why the export cannot be opened.
 func (h *handshake) openContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	deadline, bounded := ctx.Deadline()
 	if !bounded {
@@ -65,7 +65,8 @@ func (h *handshake) setDevice(ctx context.Context, dev Device, name string) {
 	h.devName = name
 }
 
-// enterTransmission returns the result of the handshake, and moves the ownership of h.dev to it.
+// enterTransmission ends the handshake for the export with the given name. It returns the open device and the agreed
+// parameters for the transmission phase, in which the client sends I/O requests. The caller must close the device.
 func (h *handshake) enterTransmission(ctx context.Context, name string) *negotiated {
 	result := &negotiated{
 		conn:       h.conn,
@@ -192,7 +193,8 @@ func (h *handshake) info(ctx context.Context, opt wire.Option, data []byte) *neg
 	return h.enterTransmission(ctx, name)
 }
 
-// private answers [wire.OptPrivate]. If that opens a device, it returns the negotiated parameters.
+// private answers [wire.OptPrivate], Tidemark's own handshake option, by passing its data to [Config].Private. If that
+// function opens a device, the handshake ends, and private returns the negotiated parameters. Otherwise it returns nil.
 func (h *handshake) private(ctx context.Context, data []byte) *negotiated {
 	if h.server.private == nil {
 		h.refuse(wire.OptPrivate, wire.RepErrUnsup, "the option is not supported")
@@ -217,6 +219,8 @@ type optionReader struct {
 	bad bool
 }
 
+// take consumes and returns the next n bytes of the option's data. If fewer are left, it sets r.bad, and returns zeroes
+// from which the caller can still decode a number.
 func (r *optionReader) take(n uint32) []byte {
 	if r.bad || uint64(n) > uint64(len(r.b)) {
 		r.bad = true

@@ -90,13 +90,15 @@ func newOutbox(conn net.Conn, l Limits, budget *semaphore.Weighted, release func
 	return o
 }
 
-// admit waits until r fits into the connection's limits, and counts it. A single request always fits. It counts nothing
-// if it returns an error: the write error if replies can no longer be written, or errNoBudget if r does not fit into
-// the server's budget. The caller then calls awaitBudget.
+// admit waits until a new request fits into the connection's limits of requests and bytes in flight, and then counts
+// the request as in flight. A request always fits if no other is in flight.
+//
+// After an error, the request is not counted. errNoBudget means that the memory budget of all connections has no room
+// for the request; the caller then waits with awaitBudget. Any other error means that replies can no longer be written.
 func (o *outbox) admit(r *request) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.corked && o.mustWaitLocked(r) {
+	if o.corked && o.mustWaitLocked(r) { // replies that are held back for batching must go out now, to make room
 		o.corked = false
 		o.signal()
 	}
@@ -126,8 +128,9 @@ func (o *outbox) mustWait(r *request) bool {
 	return o.mustWaitLocked(r)
 }
 
-// tryReserve reserves r's memory within exemptBytes or from the budget, and reports whether it could. The caller holds
-// mu.
+// tryReserve reserves the memory for a request's data without waiting, and reports whether it could. It first uses the
+// small allowance that each connection has for itself, and otherwise the budget that all connections share. The caller
+// holds mu.
 func (o *outbox) tryReserve(r *request) bool {
 	if o.exempt+r.memory <= o.exemptMax {
 		o.exempt += r.memory
@@ -146,9 +149,10 @@ func (o *outbox) count(r *request) {
 	}
 }
 
-// awaitBudget waits until r, which fits the connection's limits, fits into the budget or within exemptBytes, and counts
-// it. It returns an error, and counts nothing, if replies can no longer be written, ctx ends, or stopWaiting was
-// called.
+// awaitBudget waits until there is memory for a request, and then counts the request as in flight. The memory comes
+// from the budget that all connections share, or from the connection's own small allowance if that becomes free first.
+// The request must already fit the connection's other limits. awaitBudget returns an error, and counts nothing, if
+// replies can no longer be written, ctx ends, or stopWaiting was called.
 func (o *outbox) awaitBudget(ctx context.Context, r *request) error {
 	o.uncork()
 	o.mu.Lock()
@@ -178,8 +182,9 @@ func (o *outbox) stopWaiting(err error) {
 	o.recheckWaiter()
 }
 
-// recheckWaiter wakes the request that waits for the budget, but only if it can stop waiting: otherwise it would lose
-// its place in the semaphore's queue. The caller holds mu.
+// recheckWaiter wakes the request that waits in awaitBudget for the server's shared memory budget, if the request need
+// not wait any longer: either it must fail, or it now fits into the connection's own allowance. A needless wake-up
+// would cost the request its place in the queue for the budget. The caller holds mu.
 func (o *outbox) recheckWaiter() {
 	if o.wakeWaiter == nil {
 		return
@@ -190,7 +195,9 @@ func (o *outbox) recheckWaiter() {
 	}
 }
 
-// push hands over a completed request. It never blocks on the client.
+// push sends the reply of a completed request, or queues it for the writer goroutine. If no other request is in flight,
+// push itself sends as much as the socket takes at once. It never waits for the client. After the writer has ended, the
+// reply is dropped.
 func (o *outbox) push(r *request) {
 	o.mu.Lock()
 	if o.stopped {
@@ -219,7 +226,8 @@ func (o *outbox) push(r *request) {
 // corkTimeout bounds how long a cork delays a reply, in case a device blocks the reader in the middle of a batch.
 const corkTimeout = time.Millisecond
 
-// cork holds replies back, to batch them, while the reader has more requests buffered.
+// cork holds replies back until uncork, so that they are sent together. The session calls it when several requests have
+// already arrived. A timer ends the delay after corkTimeout at the latest.
 func (o *outbox) cork() {
 	o.mu.Lock()
 	o.corked = true
@@ -245,7 +253,8 @@ func (o *outbox) signal() {
 	}
 }
 
-// run writes replies until finish.
+// run is the connection's writer goroutine. It sends the queued replies to the client, and returns when [outbox.finish]
+// has been called and the queue is empty.
 func (o *outbox) run() {
 	for range o.wake {
 		for o.takeQueue() {
@@ -270,7 +279,8 @@ func (o *outbox) takeQueue() bool {
 	return len(o.taken) > 0
 }
 
-// releaseTaken releases the requests in o.taken after their replies were written, or lost with err.
+// releaseTaken frees the requests in o.taken, the batch whose replies the writer has just tried to send. err is the
+// result of that write. The first error also closes the connection.
 func (o *outbox) releaseTaken(err error) {
 	o.mu.Lock()
 	if err != nil && o.failed == nil {
@@ -285,8 +295,9 @@ func (o *outbox) releaseTaken(err error) {
 	clear(o.taken)
 }
 
-// subtract removes requests from the counters. It returns the bytes that the caller must release to the budget. The
-// caller holds mu.
+// subtract removes finished requests from the connection's counts of requests and bytes in flight, and wakes the
+// goroutines that wait for room. It returns the bytes that the caller must give back to the memory budget of all
+// connections. The caller holds mu.
 func (o *outbox) subtract(rs []*request) (budget int) {
 	for _, r := range rs {
 		o.requests--
@@ -312,7 +323,8 @@ func (o *outbox) releaseBudget(n int) {
 	}
 }
 
-// markAtDevice counts an admitted request as passed to the device.
+// markAtDevice records that an admitted request is being passed to the device, so that the end of the session waits for
+// the request's reply.
 func (o *outbox) markAtDevice(r *request) {
 	if r.atDevice {
 		return
@@ -330,8 +342,9 @@ func (o *outbox) discard(r *request) {
 	o.releaseBudget(o.subtract([]*request{r}))
 }
 
-// write sends the taken replies in as few system calls as the limits on their size
-// allow.
+// write sends the replies in o.taken, the writer's current batch, to the client. It gathers them into few system calls,
+// of about gatherBytes each. Small replies are copied into one buffer, and large replies are sent from their own
+// buffers.
 func (o *outbox) write() error {
 	o.mu.Lock()
 	err := o.failed
@@ -364,7 +377,8 @@ func (o *outbox) write() error {
 	return err
 }
 
-// addSmall appends a copy of a small reply to the data to send.
+// addSmall copies a small reply into the buffer o.small, and adds the copy to o.pieces, the slices that the next system
+// call sends. The caller has checked that the buffer has room.
 func (o *outbox) addSmall(reply []byte) {
 	start := len(o.small)
 	o.small = append(o.small, reply...)

@@ -8,8 +8,9 @@ import (
 
 type queuedKey struct{}
 
-// WritesQueued reports, from the context of [Device.Write], whether the client has already sent another write, and so
-// does not wait for each answer. It is a hint: that write may still be refused, or never arrive in full.
+// WritesQueued reports whether the client has already sent a further write, and so does not wait for each answer. ctx
+// must be the context of [Device.Write]. The result is only a hint: the further write may still be refused, or never
+// arrive in full.
 func WritesQueued(ctx context.Context) bool { return ctx.Value(queuedKey{}) != nil }
 
 // withWritesQueued returns a context for which [WritesQueued] is true.

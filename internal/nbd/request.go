@@ -30,8 +30,9 @@ func (r *request) allocate() []byte {
 	return r.buf.data(int(r.Length))
 }
 
-// complete builds the reply for the device's result, and hands it to the writer. The reply to a READ begins only when
-// all data is there, because a simple reply cannot report a failure after its header.
+// complete builds the NBD reply from err, the device's result for the request, and passes the reply on to be sent. The
+// reply to a READ is begun only now, when all its data is there, because NBD's simple reply format cannot report a
+// failure after the header.
 func (r *request) complete(err error) {
 	if err != nil {
 		r.fail(err)
@@ -80,9 +81,12 @@ func (r *request) dataHeader(b []byte) []byte {
 // protocol allows 2^20 for each context.
 const maxDescriptors = 1 << 16
 
-// appendStatus appends the chunk of one of the session's contexts to the answer to BLOCK_STATUS. It drops empty extents
-// and those beyond the request or the limit, and merges equal neighbours. Without any extent it reports the context's
-// unknown state.
+// appendStatus appends one chunk of the reply to BLOCK_STATUS to b. The chunk reports extents for one metadata context,
+// such as allocation or a dirty bitmap; which is the index of that context in the session.
+//
+// appendStatus merges neighbouring extents of the same state, and drops those that are empty or beyond the requested
+// range. It appends at most limit extents. If none remains, it reports the whole range in the state that the context
+// uses for "unknown".
 func (r *request) appendStatus(b []byte, which int, extents []Extent, limit int) []byte {
 	const fixed = wire.StructuredSize + 4 // the chunk's header and the context's id, which are filled in last
 	start := len(b)

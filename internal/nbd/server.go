@@ -122,7 +122,8 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	}
 }
 
-// admit lets a connection begin its handshake, evicting another one if needed. It never blocks.
+// admit reports whether a new connection may begin its handshake. If too many handshakes are in progress, it makes room
+// by closing the connection with the oldest handshake. It never blocks.
 func (s *Server) admit(c *clientConn) bool {
 	evicted, ok := s.admission.admit(c)
 	if !ok {
@@ -173,7 +174,9 @@ func (s *Server) serveConn(ctx, handshakeCtx context.Context, c *clientConn) {
 	sendCloseNotify(result.conn)
 }
 
-// handshake negotiates until handshakeCtx ends. After it has succeeded, the connection cannot be evicted.
+// handshake performs the NBD handshake on a connection, for as long as handshakeCtx allows. It returns errEvicted if
+// the server has closed the connection meanwhile to make room for a newer one. After a successful handshake, that can
+// no longer happen.
 func (s *Server) handshake(ctx, handshakeCtx context.Context, c *clientConn) (*negotiated, error) {
 	result, err := s.negotiate(ctx, handshakeCtx, c)
 	if s.admission.isEvicted(c) {
@@ -182,7 +185,9 @@ func (s *Server) handshake(ctx, handshakeCtx context.Context, c *clientConn) (*n
 	return result, err
 }
 
-// negotiate is handshake without the check for eviction.
+// negotiate performs the NBD handshake on a connection, and returns the open device with the agreed parameters. The
+// handshake's I/O fails at the deadline of handshakeCtx, or at once when ctx ends because the server stops. The
+// returned connection has no deadline.
 func (s *Server) negotiate(ctx, handshakeCtx context.Context, c *clientConn) (*negotiated, error) {
 	conn := c.conn
 	deadline, _ := handshakeCtx.Deadline()
@@ -217,7 +222,7 @@ func (s *Server) newRequest(owner *session) *request {
 	return r
 }
 
-// recycle returns requests whose replies are written to the pool.
+// recycle resets requests whose replies have been sent, and puts them and their buffers back into the pools.
 func (s *Server) recycle(rs []*request) {
 	for _, r := range rs {
 		s.buffers.put(r.buf)

@@ -106,15 +106,17 @@ func (s *session) run(ctx context.Context, log *slog.Logger) {
 	}
 }
 
-// watchShutdown starts the session's shutdown if the export or the server ends before readerDone is closed. From then
-// on new requests are refused. Once those in flight are answered, it interrupts the reader.
+// watchShutdown ends the session if its export ends or the server stops. New requests are refused from then on. When
+// the requests in flight are answered, watchShutdown interrupts the goroutine that reads requests. cancel cancels the
+// device's calls, and is used if they take too long. If readerDone is closed first, the session has ended by itself,
+// and watchShutdown just returns.
 func (s *session) watchShutdown(ctx context.Context, readerDone <-chan struct{}, cancel func()) {
 	select {
 	case <-readerDone:
 		return
 	case <-s.dev.Ended():
 	case <-ctx.Done():
-		if s.server.hangsUp {
+		if s.server.hangsUp { // close without answers: a client that reconnects then resends its requests
 			_ = s.conn.Close()
 			if s.abandoner != nil {
 				s.abandoner.Abandon()
@@ -127,8 +129,8 @@ func (s *session) watchShutdown(ctx context.Context, readerDone <-chan struct{},
 	s.in.interrupt()
 }
 
-// drain waits up to DrainTimeout for the requests in flight. Then it cancels the device's calls and waits as long
-// again. It reports whether all were answered.
+// drain waits until the requests in flight are answered, and reports whether all were. After DrainTimeout it calls
+// cancel, which cancels the device's calls. After twice that time it closes the connection and gives up.
 func (s *session) drain(cancel func()) bool {
 	timeout := s.server.limits.DrainTimeout
 	cancelTimer := time.AfterFunc(timeout, cancel)
@@ -191,7 +193,9 @@ func (s *session) dispatch(ctx context.Context, r *request) error {
 		r.memory = memoryFor(r.weight)
 	}
 	if r.Command == wire.CmdWrite && !s.in.buffered(r.weight) {
-		r.atDevice = false // until its data has arrived: the end of a session does not wait for that
+		// A session that ends waits for the requests that are at the device. It must not wait for data that the client
+		// may never send, so this WRITE counts only once its data has arrived.
+		r.atDevice = false
 	}
 
 	switch err := s.admit(ctx, r); {
@@ -236,9 +240,9 @@ func (s *session) dispatch(ctx context.Context, r *request) error {
 	return nil
 }
 
-// admit waits until r fits into the limits, and counts it. If the export or the server ends while r waits for the
-// server's budget, it counts r as a refused request and returns ESHUTDOWN. After any other error the connection is
-// unusable.
+// admit waits until a new request fits into the connection's limits and the server's memory budget, and counts the
+// request as in flight. If the export or the server ends during the wait for memory, admit returns ESHUTDOWN, and the
+// caller must send that error as the reply. After any other error the connection is unusable.
 func (s *session) admit(ctx context.Context, r *request) error {
 	// The reader does not read while it waits, so it has to watch for a client that hangs up.
 	stop := func() {}
@@ -318,8 +322,9 @@ func (s *session) check(r *request) error {
 	return nil
 }
 
-// skip consumes the payload of a refused request. Only a WRITE has one, whatever the length field of another command
-// is. A payload far beyond the limit is not worth reading, and ends the connection.
+// skip reads and discards the data of a refused request, so that the next request can be read. Only a WRITE has data,
+// whatever the length field of another command says. Data that is far beyond the size limit is not worth reading; skip
+// then returns an error, which ends the connection.
 func (s *session) skip(r *request) error {
 	if r.Command != wire.CmdWrite {
 		return nil
@@ -339,7 +344,9 @@ func (s *session) sendReply(r *request, errno wire.Errno) {
 // payloadStep is how much memory a WRITE gets before its data has begun to arrive.
 const payloadStep = 1 << 20
 
-// write passes a WRITE to the device. Small data is passed straight from the inbox.
+// write reads the data of a WRITE from the client, and passes it to the device, which completes the request later. An
+// error means that the data could not be read. Small data is passed straight from the read-ahead buffer. But a
+// [Borrower] is a device that keeps using the data until it answers, so it always gets a separate buffer.
 func (s *session) write(ctx context.Context, r *request) error {
 	fua := r.Flags&wire.CmdFlagFUA != 0
 	n := int(r.Length)
@@ -397,7 +404,7 @@ func (s *session) readPayload(n int) (*buffer, error) {
 		}
 
 		size := min(n, 4*have)
-		if size > pool.pooledMax { // the steps between would be garbage
+		if size > pool.pooledMax { // such buffers are not reused, so go straight to the full size
 			size = n
 		}
 		larger := pool.get(size)
@@ -417,7 +424,8 @@ func (s *session) serveQueued(ctx context.Context, r *request) {
 	}
 }
 
-// blockStatus answers a BLOCK_STATUS with a chunk for each context, or only with the first error.
+// blockStatus answers a BLOCK_STATUS request. The reply has one chunk of extents for each metadata context that the
+// client has selected, such as allocation or a dirty bitmap. If any context fails, the reply has only that error.
 func (s *session) blockStatus(ctx context.Context, r *request) {
 	most := max(maxDescriptors/len(s.contexts), 1)
 	if r.Flags&wire.CmdFlagReqOne != 0 {

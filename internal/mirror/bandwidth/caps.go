@@ -54,7 +54,9 @@ type demand struct{ used, shares float64 }
 func (r report) feeds() demand { return demand{used: r.Used.Feeds, shares: float64(max(r.Queued, 1))} }
 func (r report) syncs() demand { return demand{used: r.Used.Syncs, shares: 1} }
 
-// allot returns what a node may use of a cap, given what it and the other nodes use.
+// allot returns the rates at which this node may receive feeds and syncs from a peer. limit is the peer's bandwidth cap
+// for the whole site, in bytes per second. own reports what this node currently receives from the peer, and others what
+// the site's other nodes receive.
 func allot(limit float64, own report, others []report) rates {
 	all := own.Used
 	for _, r := range others {
@@ -70,8 +72,10 @@ func allot(limit float64, own report, others []report) rates {
 	}
 }
 
-// fairShare returns the part of total that own may use. Each of the others gets what it uses, up to its share of what is
-// left. They are served in the order of their use per share, so what a light user leaves goes to the rest.
+// fairShare returns how much of the bandwidth total this node may use. own is this node's demand, and others are the
+// demands of the other nodes. A demand has a node's current use, and its weight as a number of shares. Each other node
+// gets what it uses, but at most its weighted part of what is left. The lightest users are counted first, so that the
+// bandwidth which they leave goes to the remaining nodes. This node gets the rest.
 func fairShare(total float64, own demand, others []demand) float64 {
 	shares := own.shares
 	for _, other := range others {
@@ -105,7 +109,8 @@ func New(node string, limits func() map[string]uint64) *Caps {
 	return &Caps{node: node, limits: limits, peers: map[string]*peerLanes{}}
 }
 
-// Lanes returns the lanes for a peer, which outlast its links. They are nil if c is.
+// Lanes returns the two rate limiters for what this node receives from a peer, one for feeds and one for syncs. peer is
+// the peer's UUID. The limiters outlast the connections to that peer. If c is nil, both are nil, which means no limit.
 func (c *Caps) Lanes(peer string) (feeds, syncs *Lane) {
 	if c == nil {
 		return nil, nil
@@ -119,11 +124,13 @@ func (c *Caps) Lanes(peer string) (feeds, syncs *Lane) {
 	return c.peers[peer].feeds, c.peers[peer].syncs
 }
 
-// Run adjusts the lanes until ctx ends. changed must be notified when the limits change.
+// Run keeps this node's rate limits at its fair part of each peer's bandwidth cap, until ctx ends. changed must be
+// notified when the caps change.
 func (c *Caps) Run(ctx context.Context, nc *nats.Conn, changed *wait.Signal) error {
 	for ctx.Err() == nil {
 		next := changed.Watch()
-		// Without a cap a node needs no timer, nor a permission that the users of an operator's own NATS may lack.
+		// While no peer has a cap, just wait for a change. That spares the node a timer, and also the subscription to the
+		// other nodes' reports, which a NATS server that the operator runs may not permit.
 		if _, capped := c.adjust(); !capped {
 			wait.Receive(ctx, next)
 		} else if err := c.share(ctx, nc); err != nil {
@@ -133,7 +140,8 @@ func (c *Caps) Run(ctx context.Context, nc *nats.Conn, changed *wait.Signal) err
 	return nil
 }
 
-// share exchanges reports with the other nodes while any peer has a cap.
+// share periodically recomputes this node's rate limits, and exchanges reports of bandwidth use with the site's other
+// nodes. It returns when ctx ends, or when no peer has a bandwidth cap any more.
 func (c *Caps) share(ctx context.Context, nc *nats.Conn) error {
 	sub, err := nc.Subscribe(events.BandwidthSubject, func(msg *nats.Msg) {
 		var r report
@@ -158,6 +166,8 @@ func (c *Caps) share(ctx context.Context, nc *nats.Conn) error {
 	return nil
 }
 
+// record stores another node's report of how much it receives from a peer. It ignores this node's own reports, and
+// peers for which this node has no lanes.
 func (c *Caps) record(r report) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -167,7 +177,9 @@ func (c *Caps) record(r report) {
 	}
 }
 
-// adjust sets the rates of all lanes. It returns this node's reports, and whether any peer has a cap.
+// adjust measures what this node receives from each peer, and sets the rate limits for that peer to this node's fair
+// part of the peer's bandwidth cap. It returns the reports of use to send to the other nodes, which leave out idle
+// peers, and whether any peer has a cap.
 func (c *Caps) adjust() (reports []report, capped bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -70,7 +70,9 @@ func (l *Lane) Take(ctx context.Context, n int64) error {
 	}
 }
 
-// draw takes n bytes and returns zero, or else returns when to try again.
+// draw tries to take n bytes from the lane's token bucket. It returns zero if it has taken them, or if the lane has no
+// limit. Otherwise it returns how long to sleep before the next call. The tokens that it has collected so far stay in
+// l.credit for that call.
 func (l *Lane) draw(n float64) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -97,17 +99,19 @@ func (l *Lane) draw(n float64) time.Duration {
 	return 0
 }
 
-// Refund gives back n bytes that were taken and have not come. n is negative if more have come.
+// Refund corrects an earlier [Lane.Take] whose amount was an estimate. n is the number of bytes that were taken but
+// have not arrived. It is negative if more bytes have arrived than were taken.
 func (l *Lane) Refund(n int64) {
 	if l.Rate() == 0 {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.credit = min(l.credit+float64(n), l.rate) // they may have been taken at a far higher rate
+	l.credit = min(l.credit+float64(n), l.rate) // at most a second's worth: the rate may have been far higher at the Take
 }
 
-// measure returns the moving average of the lane's use, given that of an interval ago.
+// measure returns a moving average of the lane's use, in bytes per second, and begins a new measurement. It must be
+// called once in each interval; before is its previous result.
 func (l *Lane) measure(before float64) float64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()

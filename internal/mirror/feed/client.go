@@ -49,7 +49,9 @@ type Client struct {
 	sources map[string]*sourceState // by pace subject
 }
 
-// sourceState is the state of one process that sends frames.
+// sourceState is what a follower knows of one source: a process that sends it frames. A frame is one NATS message with
+// data of any number of feeds. The follower answers with pace messages, which acknowledge bytes and say how many more
+// may be in flight.
 type sourceState struct {
 	pace string
 	// received is how many bytes the source had sent up to the last frame that arrived, acked how many of them were
@@ -58,17 +60,18 @@ type sourceState struct {
 	lastSeen                time.Time // when the last frame arrived; zero: none has
 	since                   time.Time // when it was first sent a request
 	ackedAt                 time.Time
-	// shared, queued and crowded are those of the last frame.
+	// shared, queued and crowded are the fields of those names in the last [events.FeedFrame].
 	shared, crowded bool
 	queued          int
 	throttle
 }
 
-// overdue reports whether this process has sent no pace message for so long that it must have been stopped. The frames
-// that have waited in its socket are old then, and the source may have given up sending.
+// overdue reports whether this process has sent the source no acknowledgement for so long that this process must have
+// been suspended. The frames that have waited in its socket are then old, and the source may have given up sending.
 func (s *sourceState) overdue() bool { return time.Since(s.ackedAt) > paceTimeout/2 }
 
-// NewClient returns a client that shares a window with the other requests over the link. lane may be nil.
+// NewClient returns a client that receives feeds over nc. window bounds the bytes in flight, and is shared with the
+// other traffic over the same link. lane enforces the peer's bandwidth cap, and may be nil.
 func NewClient(nc *nats.Conn, window *Window, lane *bandwidth.Lane, log *slog.Logger) (*Client, error) {
 	unpack, err := newUnpacker()
 	if err != nil {
@@ -110,9 +113,10 @@ func (c *Client) Close() {
 	})
 }
 
-// Open requests a feed. send sends the request to the directory's host; the caller sets only the fields that name the
-// follower and what it wants. part is an incomplete message from [Feed.Close], to be continued. The feed is nil unless
-// the reply's relation is [api.FeedContinues].
+// Open requests a feed of a directory's journal, or of its heads. In r, the caller sets only the fields that name the
+// follower and say what it wants. Open completes the request, and calls send to deliver it to the directory's host.
+// part is the beginning of a message that an earlier feed has received, from [Feed.Close], so that only the rest is
+// sent. The returned feed is nil unless the reply's relation is [api.FeedContinues].
 func (c *Client) Open(ctx context.Context, r api.FeedRequest, part Part,
 	send func(context.Context, api.FeedRequest) (api.FeedReply, error),
 ) (*Feed, api.FeedReply, error) {
@@ -131,7 +135,7 @@ func (c *Client) Open(ctx context.Context, r api.FeedRequest, part Part,
 	r.To = c.sub.Subject
 	r.Feed = f.id
 	r.Window = min(c.window.Left(), c.cappedWindow())
-	if c.BufferBudget > 0 {
+	if c.BufferBudget > 0 { // each journal that the source reads at a time may leave an incomplete message here
 		r.Readers = max(c.BufferBudget/events.MessageBytesMax, 2)
 	}
 	r.Sequence = part.Sequence
@@ -153,7 +157,8 @@ func (c *Client) Open(ctx context.Context, r api.FeedRequest, part Part,
 	return nil, reply, err
 }
 
-// ensureSource returns the state for a pace subject, and creates it if it is missing. The caller holds c.mu.
+// ensureSource returns the state of a process that sends feeds here, and creates that state if it is missing. The
+// process is identified by pace, the NATS subject at which it receives acknowledgements. The caller holds c.mu.
 func (c *Client) ensureSource(pace string) *sourceState {
 	src := c.sources[pace]
 	if src == nil {
@@ -163,8 +168,9 @@ func (c *Client) ensureSource(pace string) *sourceState {
 	return src
 }
 
-// receive delivers the items of one frame, acknowledges it, and has the source end feeds that are unknown here. A
-// lost frame or an invalid item ends all feeds of the source.
+// receive handles one frame, a NATS message in which a sending process (the source) packs data of any number of feeds.
+// It passes each item to its feed, and acknowledges the bytes. It also tells the source to end the feeds that are
+// unknown here. If an earlier frame was lost, or an item is invalid, all feeds from that source end.
 func (c *Client) receive(msg *nats.Msg) {
 	frame, err := events.DecodeFeedFrame(msg.Data)
 	if err != nil || msg.Reply == "" {
@@ -189,7 +195,8 @@ func (c *Client) receive(msg *nats.Msg) {
 	c.mu.Unlock()
 
 	c.lane.SetQueued(queued)
-	waitedForLink := frame.Waited && c.window.Left()/2 < c.cappedWindow() // and not for the cap
+	// A delayed frame shows that the link's window is too small only if the bandwidth cap is not the much tighter limit.
+	waitedForLink := frame.Waited && c.window.Left()/2 < c.cappedWindow()
 	c.window.recordFrame(len(msg.Data), waitedForLink, queued > 0)
 	if lost {
 		c.dropSource(msg.Reply, fmt.Errorf("a part of what was sent did not arrive: %w", ErrLost))
@@ -198,6 +205,7 @@ func (c *Client) receive(msg *nats.Msg) {
 
 	var strays []uint32 // feeds that are unknown here
 	items, err := c.unpack.unpack(frame)
+	// Heads go into a frame before pieces. So if the frame is small or has a piece, no head was left out for lack of room.
 	roomLeft := len(items) < frameMin
 	if err == nil {
 		err = events.FeedItems(items, func(i events.FeedItem) error {
@@ -226,8 +234,9 @@ func (c *Client) receive(msg *nats.Msg) {
 	c.sendPace(src, func(pace *api.FeedPace) { pace.End = strays })
 }
 
-// deliver passes an item to its feed, if that exists. The feed may have ended meanwhile, or its caller may have given
-// up before the reply came, and so could not end it.
+// deliver passes one item of a frame to the feed that the item names, and reports whether that feed is known here. A
+// feed is unknown if it has ended meanwhile. It is also unknown if the caller of [Client.Open] gave up before the reply
+// came, and so could not tell the source to end the feed.
 func (c *Client) deliver(i events.FeedItem) (known bool, err error) {
 	c.mu.Lock()
 	f := c.feeds[i.Feed]
@@ -238,7 +247,9 @@ func (c *Client) deliver(i events.FeedItem) (known bool, err error) {
 	return true, c.handleItem(f, i)
 }
 
-// handleItem passes a piece, a head or an end to its feed.
+// handleItem passes one received item to its feed. An item is a piece of a journal message, a head that says how far
+// the journal reaches, or the end of the feed with the source's reason. If the feed's buffer becomes too full, the
+// source is told to pause the feed.
 func (c *Client) handleItem(f *Feed, i events.FeedItem) error {
 	switch i.Kind {
 	case events.FeedPiece:
@@ -267,7 +278,8 @@ func (c *Client) handleItem(f *Feed, i events.FeedItem) error {
 	return nil
 }
 
-// dropSource ends the feeds that come from one process.
+// dropSource forgets a process that sends feeds here, and ends all its feeds with the error why. The process is
+// identified by pace, the NATS subject at which it receives acknowledgements.
 func (c *Client) dropSource(pace string, why error) {
 	c.mu.Lock()
 	delete(c.sources, pace)
@@ -291,8 +303,12 @@ func (c *Client) drop(f *Feed) {
 	delete(c.feeds, f.id)
 }
 
-// sendPace acknowledges the received bytes if a quarter of the window has arrived, or paceInterval has passed. With a
-// non-nil addFeeds, which adds the states of feeds, it always sends.
+// sendPace sends a pace message to src, a process that sends feeds here. The message acknowledges received bytes, and
+// grants a window: the number of further bytes that may be in flight.
+//
+// To save messages, sendPace sends only if a quarter of the window can be acknowledged, if paceInterval has passed, or
+// if the bandwidth cap has kept the source silent for too long. But it always sends if addFeeds is not nil. That
+// function adds orders to pause, resume or end feeds to the message.
 func (c *Client) sendPace(src *sourceState, addFeeds func(*api.FeedPace)) {
 	c.pacing.Lock() // so that the last message about a feed has its current state
 	defer c.pacing.Unlock()
@@ -306,7 +322,8 @@ func (c *Client) sendPace(src *sourceState, addFeeds func(*api.FeedPace)) {
 		return
 	}
 	pace := api.FeedPace{Taken: taken, Window: window, Rate: int64(c.window.Rate())}
-	if rate := c.lane.Rate(); rate > 0 { // the source compresses only for a link that is slow
+	// The source compresses only for a slow link, so report the bandwidth cap if that is below the link's rate.
+	if rate := c.lane.Rate(); rate > 0 {
 		pace.Rate = int64(min(rate, float64(pace.Rate)))
 	}
 	src.acked = taken
@@ -321,27 +338,28 @@ func (c *Client) sendPace(src *sourceState, addFeeds func(*api.FeedPace)) {
 	_ = c.nc.Publish(src.pace, data) // fails only with the connection
 }
 
-// shareOf returns a source's part of a window. Each feed that has more to send gets the same, whichever process sends it.
-// It is called under the lock.
+// shareOf returns how many bytes of window, the limit of bytes in flight for all feeds, go to the sending process src.
+// The window is divided so that each feed with data waiting gets the same amount, whichever process sends it. Every
+// process gets a small minimum. The caller holds c.mu.
 func (c *Client) shareOf(src *sourceState, window int64) int64 {
 	own := max(src.queued, 1)
 	share := float64(own) / float64(own+c.queuedBeside(src))
 	least := int64(2 * frameMin)
-	if src.shared && src.queued == 0 { // so that a light write needs only one round trip
+	if src.shared && src.queued == 0 { // src reports no waiting feeds: leave it room to send a small write at once
 		least = min(window, creditBytes)
 	}
 	return max(int64(share*float64(window)), least)
 }
 
-// queuedBeside counts the feeds that have more to send, at all sources but one, which may be nil. A busy source that does
-// not say counts as one feed. It is called under the lock.
+// queuedBeside counts the feeds that have data waiting at their sending processes. It leaves out the process except,
+// which may be nil, and the processes that have been silent for a while. The caller holds c.mu.
 func (c *Client) queuedBeside(except *sourceState) (n int) {
 	for _, src := range c.sources {
 		switch {
 		case src == except || time.Since(src.lastSeen) >= paceInterval:
-		case src.shared:
+		case src.shared: // the process reports the number in each frame
 			n += src.queued
-		case src.received > src.acked:
+		case src.received > src.acked: // an older release does not report it, so a busy process counts as one feed
 			n++
 		}
 	}
@@ -352,7 +370,9 @@ func (c *Client) queuedBeside(except *sourceState) (n int) {
 // long, so the silence is measured only up to [Window.DeliveredUntil].
 const sourceTimeout = 3500 * time.Millisecond
 
-// keepAlive periodically sends a pace message to each source, and drops the silent ones.
+// keepAlive runs until the client is closed. It periodically sends an acknowledgement to each process that sends feeds
+// here, so that the process knows that this follower still exists. It ends the feeds of a process that has been silent
+// for longer than sourceTimeout.
 func (c *Client) keepAlive() {
 	for {
 		select {
@@ -385,7 +405,8 @@ func (c *Client) keepAlive() {
 	}
 }
 
-// notifyQuiet notifies the feeds of a source that has gone quiet. It is called under the lock.
+// notifyQuiet notifies the signals that were registered with [Feed.NotifyWhenQuiet], for all feeds of a sending process
+// that has missed its heartbeats. The caller holds c.mu.
 func (c *Client) notifyQuiet(src *sourceState) {
 	for _, f := range c.feeds {
 		if f.source == src {
@@ -394,7 +415,8 @@ func (c *Client) notifyQuiet(src *sourceState) {
 	}
 }
 
-// sendState reports to the source whether f is running, paused or closed. It does nothing before the source is known.
+// sendState tells the process that sends the feed f whether f is running, paused or closed. It does nothing until the
+// reply to the feed's request has identified that process.
 func (c *Client) sendState(f *Feed) {
 	c.mu.Lock()
 	src := f.source

@@ -18,9 +18,9 @@ const (
 	skipFrames = 64
 )
 
-// worthCompressing reports whether compression increases a link's throughput. ratio is compressed size over original
-// size, speed the compressor's bytes per second, and rate the link's. A rate of zero is unknown, so that every saved
-// byte is a gain.
+// worthCompressing reports whether compression increases a link's throughput. ratio is the compressed size divided by
+// the original size. speed is the compressor's throughput, and rate is the link's, both in bytes per second. A rate of
+// zero means that the link's throughput is unknown; the time for compressing is then ignored.
 func worthCompressing(ratio, speed, rate float64) bool {
 	// cost is the time to compress and send a frame, as a fraction of the time to send it uncompressed.
 	cost := ratio
@@ -46,8 +46,9 @@ func newPacker() (*packer, error) {
 	return &packer{encoder: encoder}, err
 }
 
-// pack returns a frame of items, compressed if that is worthwhile at the link's rate. The frame aliases items or the
-// packer's buffer, so it must be sent before the next call.
+// pack returns a frame, one NATS message to a follower, that carries items. It compresses them if that saves time on a
+// link of rate bytes per second. Once compression does not pay, it is not tried for the next skipFrames frames. The
+// frame shares memory with items or with the packer's buffer, so it must be sent before the next call.
 func (p *packer) pack(items []byte, rate float64) events.FeedFrame {
 	plain := events.FeedFrame{Items: items}
 	if len(items) < compressMin {
@@ -72,7 +73,8 @@ func (p *packer) pack(items []byte, rate float64) events.FeedFrame {
 	return events.FeedFrame{Size: uint32(len(items)), Items: p.out}
 }
 
-// observe adds a measurement to the averages.
+// observe adds one frame's compression ratio and compression speed to the moving averages. The first measurement sets
+// them.
 func (p *packer) observe(ratio, speed float64) {
 	if p.speed == 0 {
 		p.ratio = ratio

@@ -56,7 +56,9 @@ type Head struct {
 	HeldSince time.Time
 }
 
-// addPiece adds a part of a message. A message that is resent starts again at offset zero.
+// addPiece appends a received piece to the journal message that is being assembled. When the message is complete, it is
+// buffered for [Feed.Next]. A message that the source resends starts again at offset zero. A piece that does not
+// continue the received bytes is an error.
 func (f *Feed) addPiece(i events.FeedItem) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -86,7 +88,8 @@ func (f *Feed) addPiece(i events.FeedItem) error {
 	return nil
 }
 
-// addBytes changes the count of buffered bytes, and the client's count of feeds that have any. It is called under the lock.
+// addBytes adds more, which may be negative, to the feed's count of buffered bytes. It also updates the client's count
+// of feeds that have anything buffered, because those feeds share one memory limit. The caller holds f.mu.
 func (f *Feed) addBytes(more int) {
 	switch was := f.bytes; {
 	case was == 0 && more > 0:
@@ -97,7 +100,8 @@ func (f *Feed) addBytes(more int) {
 	f.bytes += more
 }
 
-// limit is how many bytes may wait. It is called under the lock.
+// limit returns how many bytes the feed may buffer before it is paused. That is the feed's own limit or, if it is less,
+// an equal share of the limit for all feeds of the connection that have anything buffered. The caller holds f.mu.
 func (f *Feed) limit() int {
 	sharing := int(max(f.client.waiting.Load(), 1))
 	return min(f.bufferLimit, memory.Cap(waitingMax, f.client.BufferBudget)/sharing)
@@ -120,7 +124,8 @@ func (f *Feed) isPaused() bool {
 	return f.paused
 }
 
-// addState adds the feed's state to a pace message.
+// addState adds an order to end, pause or resume this feed to a flow control message for the source, according to the
+// feed's current state.
 func (f *Feed) addState(pace *api.FeedPace) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -219,8 +224,10 @@ func (f *Feed) NextHead(ctx context.Context) (Head, error) {
 // LastSeen returns when the source was last seen. Up to then the directory has had no changes but those received.
 func (f *Feed) LastSeen() time.Time { return f.client.lastSeen(f) }
 
-// Delay returns for how long the last frame may have been on its way. The last round trip alone would miss that a link has
-// become slower since. It includes the time for which a busy source may have held back a head.
+// Delay estimates how out of date the feed's latest news was when it arrived. That is the time for which the last frame
+// may have been in transit, plus the time for which a busy source may have held back a head. The transit time is at
+// least the last measured round trip. It is more if frames have arrived well after that measurement, because the link
+// may have become slower since. Delay is zero before the link's first measurement.
 func (f *Feed) Delay() time.Duration {
 	delivered := f.client.window.DeliveredUntil()
 	if delivered.IsZero() {

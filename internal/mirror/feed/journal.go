@@ -63,8 +63,11 @@ type Journal struct {
 	closed    bool
 }
 
-// Open returns a journal that can be followed. If the same stream is open or within its closeGrace, it returns that
-// journal, which keeps its feeds and its earlier feedEnded and admit. The caller must close it.
+// Open makes the journal in log available to followers, and returns a handle that the caller must close. admit returns
+// an error if a site may not follow the journal now. feedEnded is notified whenever a feed ends.
+//
+// If the same stream is open already, or was closed less than closeGrace ago, Open returns the existing handle. Its
+// feeds then continue, and it keeps its earlier feedEnded and admit.
 func (s *Server) Open(log *bus.Log, feedEnded *wait.Signal, admit func(site string) error) *Journal {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -105,7 +108,7 @@ type feed struct {
 	follower        string // SITE.NODE
 	site            string // its UUID
 	carriesMessages bool   // it carries the journal's messages; otherwise heads
-	heavy           bool   // it had more than it may fetch, and needs a slot; only its reader uses this
+	heavy           bool   // it had too much to read for [feed.fetch], and needs a slot; only its reader uses this
 	backlog         backlog
 
 	mu         sync.Mutex
@@ -120,8 +123,9 @@ type feed struct {
 	unwanted bool
 }
 
-// Start begins to feed a follower: see [api.FeedRequest]. applied is the mark of the host's copy. No feed starts unless
-// the reply's relation is [api.FeedContinues].
+// Start begins the feed that a follower requests with r: either the journal's messages after the follower's mark, or
+// only the journal's heads. applied is the mark up to which this host's copy has applied the journal. The reply's
+// Relation says how the journal relates to the follower's mark, and a feed starts only if it is [api.FeedContinues].
 func (j *Journal) Start(ctx context.Context, r api.FeedRequest, applied events.Mark) (api.FeedReply, error) {
 	if err := events.CheckName(r.Follower); err != nil {
 		return api.FeedReply{}, fault.New(fault.Usage, "client: %w", err)
@@ -166,14 +170,17 @@ func (j *Journal) Start(ctx context.Context, r api.FeedRequest, applied events.M
 	return reply, nil
 }
 
-// locateMark looks up the follower's mark in the journal, and sets the relation, the sequence to continue at and, for a
-// follower that is ahead, the journal's end in reply.
+// locateMark looks up a follower's mark in the journal, and puts the result into reply. Relation says whether the
+// journal continues after the mark, ends before it, has diverged from it, or was trimmed past it. Sequence is the
+// message at which a feed continues. If the follower is ahead of this source, End is the source's last mark. applied is
+// the mark of this host's copy.
 func (j *Journal) locateMark(ctx context.Context, mark, applied events.Mark, reply *api.FeedReply) (err error) {
 	reply.Sequence, err = applier.Find(ctx, j.log, mark)
 	switch {
 	case err == nil && applied.Position < mark.Position:
-		// Find accepts any mark in an empty journal, so End shows the follower that it is ahead. The relation is not
-		// FeedShorter: a follower of release 0.2.0 that resumes its feed would report that as a split brain.
+		// The follower is ahead of this copy, but Find accepts any mark if the journal is empty. In that case, set End to
+		// show the follower that it is ahead. The relation stays FeedContinues, because a follower of release 0.2.0 that
+		// resumes its feed would report FeedShorter as a split brain.
 		state, err := j.log.State(ctx)
 		if err == nil && state.Last < state.First {
 			reply.End = applied
@@ -205,7 +212,8 @@ func (j *Journal) locateMark(ctx context.Context, mark, applied events.Mark, rep
 	return err
 }
 
-// Head sends all followers how far the journal reaches; last is the sequence of its last message.
+// Head publishes a new head, which says how far the journal reaches; last is the sequence of the journal's last
+// message. The feeds of heads send it to their followers, and the feeds of messages read on up to it.
 func (j *Journal) Head(head *events.HeadAdvanced, last uint64) {
 	data, err := events.Marshal(head)
 	if err != nil {
@@ -232,9 +240,12 @@ func (j *Journal) WithdrawHead() {
 	j.head = nil
 }
 
-// refreshHead returns the newest head, after advancing its times to now because nothing has changed since. Otherwise a
-// follower that receives it late would underestimate the age of the entries that it lacks. It returns nil if there is
-// none yet.
+// refreshHead returns the encoded head that says how far the journal reaches, or nil if there is none yet. last is the
+// sequence of the journal's last message at that head.
+//
+// If the head is older than a heartbeat, its timestamps are first advanced to the present, which is correct because the
+// journal has not changed since. A follower that gets an old timestamp would underestimate the age of the entries that
+// it lacks.
 func (j *Journal) refreshHead() (head []byte, last uint64) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -360,8 +371,10 @@ func errClosed() *fault.Error {
 	return fault.New(fault.NotReady, "the source has closed the journal")
 }
 
-// Release records that the directory of a closed journal may now belong to another process, which appends more. A
-// follower must then no longer consider itself caught up, so its feed ends as soon as it has everything.
+// Release records that a directory whose journal was closed here may now belong to another process, which appends to
+// that journal. stream is the name of the journal's stream. The feeds of a closed journal normally continue for a
+// while, but their followers would now wrongly believe that they are caught up. So each feed ends as soon as it has
+// read all that this process knows of.
 func (s *Server) Release(stream string) {
 	s.mu.Lock()
 	j := s.journals[stream]
@@ -380,7 +393,8 @@ func (s *Server) Release(stream string) {
 	}
 }
 
-// done reports whether a feed of a released journal has read all of it.
+// done reports whether a feed must end because its directory may have moved to another process (see [Server.Release]),
+// and the feed has read all messages that this process knows of.
 func (f *feed) done() bool {
 	f.journal.mu.Lock()
 	released, last := f.journal.released, f.journal.last
@@ -388,8 +402,9 @@ func (f *feed) done() bool {
 	return released && (!f.carriesMessages || f.nextSequence() > last)
 }
 
-// onHead handles a new head, whose last sequence is last. A feed of heads queues the head. A feed of messages starts a
-// reader, if it has more to read and is not reading, paused or ended.
+// onHead tells a feed that the journal now reaches up to the message with the sequence last. A feed that carries only
+// heads queues the newest head to be sent. A feed that carries messages starts a goroutine to read the new messages,
+// unless it is already reading, is paused, or has ended.
 func (f *feed) onHead(last uint64) {
 	if !f.carriesMessages {
 		f.sender.queueHead(f)

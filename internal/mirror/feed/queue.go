@@ -41,7 +41,9 @@ type backlog struct {
 	shrunk   wait.Signal
 }
 
-// push adds a message, of which the follower has offset bytes. Only a feed's first message can have an offset.
+// push queues a journal message for sending. b is the queue's list of messages for one feed. offset is how many bytes
+// of the message the follower already has; only a feed's first message can have an offset. Once the list has been
+// dropped, push ignores the message.
 func (q *queue) push(b *backlog, m bus.Message, offset int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -50,14 +52,18 @@ func (q *queue) push(b *backlog, m bus.Message, offset int) {
 	}
 	if len(b.messages) == 0 {
 		b.offset = offset
-		b.served = max(b.served, q.level-creditBytes) // an idle feed saves up at most creditBytes
+		// The feed that has been served the fewest bytes goes first, and q.level is the count of a feed that is always
+		// busy. Raise an idle feed's count, so that its head start is at most creditBytes.
+		b.served = max(b.served, q.level-creditBytes)
 		q.waiting = append(q.waiting, b)
 	}
 	b.messages = append(b.messages, m)
 	b.bytes += len(m.Data)
 }
 
-// appendPieces appends pieces to the items of a frame, until those have about size bytes, or the queue is empty.
+// appendPieces appends pieces of the queued journal messages to items, the content of the next frame, until items has
+// about size bytes or the queue is empty. Each piece comes from the feed that has been served the fewest bytes. While
+// several feeds wait, a piece has at most turnBytes, so that a large message does not delay the other feeds.
 func (q *queue) appendPieces(items []byte, size int) []byte {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -75,7 +81,7 @@ func (q *queue) appendPieces(items []byte, size int) []byte {
 		}.Append(items)
 
 		next.served += int64(n)
-		q.level = max(q.level, next.served-turnBytes)
+		q.level = max(q.level, next.served-turnBytes) // the count of a feed that is always busy; see push
 		next.offset += n
 		if next.offset == len(m.Data) {
 			q.removeFirst(next)
@@ -84,7 +90,8 @@ func (q *queue) appendPieces(items []byte, size int) []byte {
 	return items
 }
 
-// removeFirst removes a backlog's first message. The caller holds the lock.
+// removeFirst removes the first of one feed's queued messages, and wakes the callers that wait for that feed's list to
+// shrink. The caller holds q.mu.
 func (q *queue) removeFirst(b *backlog) {
 	b.bytes -= len(b.messages[0].Data)
 	b.messages[0] = bus.Message{}
@@ -106,7 +113,8 @@ func (q *queue) drop(b *backlog) {
 	}
 }
 
-// await waits until a backlog has at most so many bytes.
+// await waits until the queued messages of one feed, b, take at most the given number of bytes. It fails only if ctx
+// ends.
 func (q *queue) await(ctx context.Context, b *backlog, bytes int) error {
 	for {
 		q.mu.Lock()

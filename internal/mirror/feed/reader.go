@@ -47,7 +47,8 @@ func newReaders(budget int) readers {
 // errYield ends a reader without ending its feed.
 var errYield = errors.New("read enough for now")
 
-// withSlot calls read once a slot is free.
+// withSlot waits for one of the limited slots for reading a journal, and calls read while it holds that slot. During
+// the wait it counts in r.waiting, which makes the current readers give up their slots sooner.
 func (r readers) withSlot(ctx context.Context, read func() error) error {
 	r.waiting.Add(1)
 	select {
@@ -68,8 +69,10 @@ type idleTimer struct {
 	checks  atomic.Int64 // how many more times the timer may fire before it ends the reader
 }
 
-// newIdleTimer returns a timer that allows readIdleTimeout for the first message, even if others wait. That message is
-// known to exist, so a reader that gave up on a busy server would start again at once, and make the server busier.
+// newIdleTimer returns a timer that calls end when a journal reader has waited too long for a message, so that the
+// reader gives up its slot. For later messages the wait is short if other readers need the slot. But the first message
+// always gets the full readIdleTimeout. That message is known to exist, so a reader that gave up on a busy NATS server
+// would start again at once, and make the server busier.
 func (r readers) newIdleTimer(end func()) *idleTimer {
 	t := &idleTimer{waiting: r.waiting}
 	t.Timer = time.AfterFunc(readIdleTimeout, func() {
@@ -82,7 +85,9 @@ func (r readers) newIdleTimer(end func()) *idleTimer {
 	return t
 }
 
-// restart begins the wait for a further message.
+// restart begins a journal reader's wait for its next message. If other readers wait for a slot, the reader ends after
+// readBusyTimeout. Otherwise it ends after readIdleTimeout, and meanwhile the timer checks at each readYieldInterval
+// whether another reader has begun to wait.
 func (t *idleTimer) restart() {
 	t.checks.Store(int64(readIdleTimeout / readYieldInterval))
 	if t.waiting.Load() > 0 {
@@ -92,8 +97,9 @@ func (t *idleTimer) restart() {
 	t.Reset(readYieldInterval)
 }
 
-// read passes the journal's messages to the sender, until the journal is idle, the feed is paused, or another reader
-// needs the slot.
+// read reads the journal's new messages, and queues them for sending to the follower. It stops when the journal is
+// idle, when the feed is paused, or when another feed needs the reader's slot. If more messages exist by then, it
+// starts a new reader. If the journal cannot be read, the feed ends.
 func (f *feed) read(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -115,14 +121,17 @@ func (f *feed) read(ctx context.Context) {
 	f.onHead(f.journal.lastSequence()) // the journal may have advanced while the reader ended
 }
 
-// follow reads with a consumer, once it has a slot. It calls end when the journal is idle.
+// follow waits for one of the sender's limited reader slots, and then reads the journal with a JetStream consumer, and
+// queues the messages for sending. If no message comes for a while, it calls end, which must cancel ctx. It returns
+// errYield if the feed is paused or has ended, or has had its turn while other feeds wait for a slot. It keeps the slot
+// until the queued messages are sent.
 func (f *feed) follow(ctx context.Context, end func()) error {
 	all := f.sender.readers
 	return all.withSlot(ctx, func() error {
 		defer f.awaitSent()
 		idle := all.newIdleTimer(end)
 		defer idle.Stop()
-		handed := 0 // while others wait
+		handed := 0 // bytes that were read while other feeds waited for a slot
 		f.heavy = false
 		return f.journal.log.FollowBurst(ctx, f.nextSequence(), readBytes, func(m bus.Message) error {
 			idle.Stop()
@@ -138,11 +147,14 @@ func (f *feed) follow(ctx context.Context, end func()) error {
 	})
 }
 
-// fetch passes on a light feed's messages without a consumer, if no slot is free, and reports whether it got any.
+// fetch is a shortcut for a feed with few new messages, for when all of the sender's reader slots are taken. It gets
+// those messages one by one, without a JetStream consumer, and queues them for sending. It reports whether it got any;
+// otherwise the caller must read with a consumer. A feed that has more than fetchBytes to read is marked as heavy, and
+// must wait for a slot.
 //
-// Without it, a light feed would wait for the backlogs of heavy ones. Also, if more journals are lightly written than there
-// are slots, each write would create and delete a consumer. JetStream serves those requests before the queries that every
-// command and change of role needs.
+// Without the shortcut, a lightly written journal would wait until the heavy feeds have sent their backlogs. Also, if
+// there are more lightly written journals than slots, each write would create and delete a consumer. JetStream serves
+// those requests first, so they would delay the queries that every command and every change of role needs.
 func (f *feed) fetch(ctx context.Context) (got bool) {
 	all := f.sender.readers
 	next := f.nextSequence()
@@ -163,7 +175,8 @@ func (f *feed) fetch(ctx context.Context) (got bool) {
 		request, cancel := context.WithTimeout(ctx, readIdleTimeout)
 		m, err := f.journal.log.Get(request, next)
 		cancel()
-		// A consumer tells why a message is missing, and notices if a closed journal's stream has been replaced.
+		// Leave these cases to a consumer. It can tell why a message is missing, and it notices if the stream of a closed
+		// journal has been replaced.
 		if err != nil || !f.journal.isOpen() {
 			break
 		}
@@ -186,12 +199,14 @@ func (f *feed) nextSequence() uint64 {
 	return f.next
 }
 
-// handOver queues a message for the sender, and waits while the feed's backlog is full. It returns errYield if the feed is
-// paused, ended or done.
+// handOver queues a journal message for sending to the follower, and then waits while the feed has more than backlogMax
+// bytes queued. It returns errYield, which stops the reader without an error, if the feed is paused or has ended; the
+// message is then not queued. It also returns errYield after the last message of a journal that may have moved to
+// another process.
 func (f *feed) handOver(ctx context.Context, m bus.Message) error {
 	f.mu.Lock()
 	enough := f.paused || f.ended
-	offset := int(f.offset)
+	offset := int(f.offset) // how many bytes of this message the follower still has from an earlier feed
 	f.mu.Unlock()
 	if enough {
 		return errYield

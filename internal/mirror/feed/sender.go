@@ -53,7 +53,8 @@ type sender struct {
 	wake    chan struct{} // signalled when the fields above change, or the queue gets a message
 }
 
-// ensureSender returns the sender for a follower's subject, and starts it at the first request.
+// ensureSender returns the sender that carries all feeds to the follower's process, which r.To identifies. At that
+// process's first request, it creates and starts the sender.
 func (s *Server) ensureSender(r api.FeedRequest) (*sender, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -80,7 +81,8 @@ func (s *Server) ensureSender(r api.FeedRequest) (*sender, error) {
 	return snd, nil
 }
 
-// readersFor returns the bound that the memory of this process and of a follower set for the readers, or zero.
+// readersFor returns how many journals may be read at a time for the follower that has sent r. That is the lower of the
+// limits that follow from this process's memory budget and from the follower's. Zero means that neither has a limit.
 func (s *Server) readersFor(r api.FeedRequest) int {
 	if r.Readers <= 0 {
 		return s.Memory.Budget().Readers
@@ -88,7 +90,8 @@ func (s *Server) readersFor(r api.FeedRequest) int {
 	return memory.Cap(r.Readers, s.Memory.Budget().Readers)
 }
 
-// usable returns how much of a follower's window a sender uses. The NATS server queues what is in flight.
+// usable returns how many bytes a sender keeps in flight when a follower allows window bytes. This process's memory
+// budget may lower the amount, because the NATS server queues the bytes that are in flight.
 func (s *Server) usable(window int64) int64 {
 	return int64(memory.Cap(int(max(window, 1)), s.Memory.Budget().Window))
 }
@@ -117,7 +120,8 @@ type ending struct {
 	why  []byte
 }
 
-// end ends a feed, and sends its follower the reason, once. why is nil if the follower ended the feed.
+// end ends a feed. why is the reason, which is sent to the follower once, after the feed's queued messages. If why is
+// nil, the follower itself has ended the feed: the queued messages are dropped, and nothing is sent.
 func (s *sender) end(f *feed, why *fault.Error) {
 	f.journal.forget(f)
 	f.mu.Lock()
@@ -150,10 +154,11 @@ func (s *sender) signal() {
 	wait.Wake(s.wake)
 }
 
-// onPace handles a pace message of the follower.
+// onPace handles a pace message, the follower's flow control. The message acknowledges received bytes, sets how many
+// more may be in flight, and names the feeds to pause, resume or end.
 func (s *sender) onPace(msg *nats.Msg) {
 	var pace api.FeedPace
-	if len(msg.Data) == 0 { // the server's notice that there are no responders
+	if len(msg.Data) == 0 { // NATS reports that a frame had no subscriber, so the follower is gone
 		s.cancel()
 		return
 	}
@@ -206,7 +211,8 @@ func (f *feed) setPaused(on bool) {
 	f.paused = on
 }
 
-// watch ends the sender when its follower is gone, and ends the feeds that are no longer admitted.
+// watch periodically checks the follower, until the sender ends. It ends the sender if the follower has sent no
+// acknowledgement for paceTimeout. It ends each feed whose site may no longer follow that feed's directory.
 func (s *sender) watch() {
 	changed := s.server.Admissions.Watch()
 	for {
@@ -253,7 +259,10 @@ type outbox struct {
 	headBudget int
 }
 
-// run sends frames until the sender ends.
+// run sends frames to the follower until the sender ends. A frame is one NATS message with items of any number of
+// feeds: pieces of journal messages, heads that say how far a journal reaches, and ends of feeds. A frame with items
+// waits until the follower's flow control allows it. When there is nothing to send, an empty frame serves as a
+// heartbeat.
 func (s *sender) run() {
 	defer s.close()
 	buf := make([]byte, 0, events.FeedBytesMax)
@@ -272,6 +281,8 @@ func (s *sender) run() {
 		frame := s.out.packer.pack(items, rate)
 		frame.At = uint64(sent)
 		frame.Waited = waited
+		// Tell the follower how many feeds have data waiting, so that it can divide the link fairly among its sources.
+		// unread counts the feeds that still wait for a slot to read their journal.
 		unread := int(s.readers.waiting.Load())
 		frame.Shared = true
 		frame.Queued = uint32(s.queue.feeds() + unread)
@@ -283,7 +294,8 @@ func (s *sender) run() {
 		}
 
 		s.out.busy = waited
-		// Each frame earns the heads a part of its size. The budget stays within frameMin on either side of zero.
+		// While frames have to wait, heads may use only a small share of the bytes. So each frame adds a fraction of its
+		// size to the budget for heads. The budget stays within frameMin on either side of zero.
 		earned := len(data) / headShare
 		s.out.headBudget = min(max(s.out.headBudget, -frameMin)+earned, frameMin)
 		s.mu.Lock()
@@ -310,7 +322,8 @@ func (s *sender) close() {
 	}
 }
 
-// awaitItems waits until there is something to send. It returns false if a heartbeat is due first.
+// awaitItems waits until there is a journal message, a head or the end of a feed to send, and then returns true. It
+// returns false if a heartbeat is due first, or if the sender ends.
 func (s *sender) awaitItems() bool {
 	heartbeat := wait.Tick(heartbeatInterval)
 	for s.ctx.Err() == nil {
@@ -340,7 +353,10 @@ func (s *sender) frameSize() int {
 	return int(min(max(s.window/8, frameMin), frameMax))
 }
 
-// appendControl appends the ends of feeds, and as many heads as the budget allows.
+// appendControl appends the control items for the next frame to b, until b has about size bytes. These are the ends of
+// feeds, and heads, which say how far a journal reaches. While flow control holds the sender back (s.out.busy), heads
+// are limited to the bytes in s.out.headBudget, so that they take only a small share of the link. The other heads stay
+// queued.
 func (s *sender) appendControl(b []byte, size int) []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -397,7 +413,8 @@ func (s *sender) queueHead(f *feed) {
 	s.signal()
 }
 
-// awaitWindow waits until the window allows another frame, and reports whether it had to wait.
+// awaitWindow waits until the follower's flow control allows another frame to be sent, and reports whether it had to
+// wait.
 func (s *sender) awaitWindow() (waited bool) {
 	for s.ctx.Err() == nil {
 		s.mu.Lock()
@@ -427,7 +444,9 @@ func (s *Server) Close() {
 	}
 }
 
-// sendEnds sends a final frame that ends the feeds, after the last one that run has sent.
+// sendEnds sends the follower a final frame, which ends the given feeds because the source closes. The goroutine of
+// [sender.run] must have returned. If the frame is lost, or has no room for a feed, the follower ends that feed after a
+// timeout.
 func (s *sender) sendEnds(feeds []*feed) {
 	why := encodeRefusal(errClosed())
 	var items []byte

@@ -32,14 +32,17 @@ type feedLoad struct {
 	credit int64
 }
 
-// sample ends the period that s has measured, and begins the next.
+// sample ends the measuring period that s describes, and begins the next. It estimates how many bytes the feeds had in
+// flight during the period, as their rate times the round trip.
 func (l *feedLoad) sample(s Sample) {
 	feeds := Sample{Bytes: l.received, Over: s.Over}
 	inFlight := int64(feeds.rate() * s.Trip.Seconds())
 	*l = feedLoad{inFlight: inFlight, waitedBefore: l.waited, credit: l.credit}
 }
 
-// recordFrame records that a frame has arrived, whether it has waited for the window, and whether any feed has more.
+// recordFrame records that a frame of feed data has arrived, with the given size. waited says that the window delayed
+// the frame at its source, and more that some feed still has data waiting. Feeds and syncs share the window, so the
+// frame also earns the syncs a credit of bytes, in proportion to their guaranteed share.
 func (w *Window) recordFrame(bytes int, waited, more bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -47,7 +50,7 @@ func (w *Window) recordFrame(bytes int, waited, more bool) {
 		w.feeds.waited = true
 		w.markFull()
 	}
-	if !more { // after a short burst, syncs need not wait for two samples
+	if !more { // the feeds have caught up, so syncs may go ahead now, and not only after two more measurements
 		w.feeds.waited = false
 		w.feeds.waitedBefore = false
 	}
@@ -57,7 +60,9 @@ func (w *Window) recordFrame(bytes int, waited, more bool) {
 	w.wake()
 }
 
-// addCredit changes the credit of the syncs. Neither side saves up for longer than a round trip. The caller holds w.mu.
+// addCredit adds bytes, which may be negative, to the credit of the syncs: how many bytes they may receive before they
+// have had their share of the link next to the feeds. The credit is bounded in both directions by that share of one
+// window, so neither syncs nor feeds can save up for longer than a round trip. The caller holds w.mu.
 func (w *Window) addCredit(bytes int64) {
 	most := int64(float64(w.limit) * bandwidth.SyncShare)
 	w.feeds.credit = min(max(w.feeds.credit+bytes, -most), most)
@@ -113,7 +118,8 @@ func (w *Window) TryTake(n int64) bool {
 	return true
 }
 
-// Give releases bytes that a sync has reserved, of which so many have arrived.
+// Give releases the bytes that a sync has reserved with [Window.Take] or [Window.TryTake]. arrived is how many bytes
+// have really arrived. Only those count against the syncs' share of the link.
 func (w *Window) Give(reserved, arrived int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -122,8 +128,8 @@ func (w *Window) Give(reserved, arrived int64) {
 	w.wake()
 }
 
-// syncFits reports whether a sync may reserve n more bytes now. One part always fits, even if it is larger than the
-// window. The caller holds w.mu.
+// syncFits reports whether a sync may have n more bytes in flight now, given what requests and feeds use of the window.
+// If syncs have nothing in flight, any amount fits, even more than the window. The caller holds w.mu.
 func (w *Window) syncFits(n int64) bool {
 	free := w.capacity() - w.requests.bytes - w.syncs.bytes
 	switch {
@@ -142,8 +148,10 @@ func (w *Window) reserveSync(n int64) {
 	w.addCredit(-n)
 }
 
-// awaitTurn waits until the caller is the first of its kind, and fits. Otherwise callers that fetch part after part would
-// retake all that they give back. The caller holds w.mu, which is released meanwhile.
+// awaitTurn waits until the caller is first in the line r, and fits reports that the window has room for it. Requests
+// and syncs each have their own line. Without the order, a caller that fetches one part after another would at once
+// retake the room that it has just released, and starve the other callers. The caller holds w.mu, which is released
+// during the wait.
 func (w *Window) awaitTurn(ctx context.Context, r *reservations, fits func() bool) error {
 	me := make(chan struct{}, 1)
 	r.waiters = append(r.waiters, me)

@@ -8,30 +8,33 @@ import (
 	"tidemark/events"
 )
 
-// throttle is a source's state under a cap. Frames are delivered as they arrive, but acknowledged only when the lane has
-// allowed their bytes. So a source of any release slows down, and traffic below the cap is not delayed.
+// throttle is the state of one sending process (a source) under the peer's bandwidth cap. Frames are delivered as they
+// arrive, but are acknowledged only when the cap's rate limiter, the lane, has allowed their bytes. So a source of any
+// release slows down, and traffic below the cap is not delayed.
 type throttle struct {
 	pending int64 // bytes that were received, and that the lane has yet to allow
 	paying  bool  // [Client.pay] runs
 	// waited is set if the last frame had to wait at the source, and waitedAt is when such a frame last arrived.
 	waited   bool
 	waitedAt time.Time
-	// headsAt is the arrival of the last frame before which the source had queued no head that is still missing.
+	// headsAt is the arrival time of the last frame that is known to have brought all heads that the source had queued.
 	headsAt time.Time
 }
 
-// cappedWindow returns the bytes in flight that keep the lane busy.
+// cappedWindow returns how many bytes of feeds must be in flight to use all the bandwidth that the peer's cap allows.
+// Without a cap it returns math.MaxInt64, so that it limits nothing.
 func (c *Client) cappedWindow() int64 {
 	rate := c.lane.Rate()
 	if rate == 0 {
 		return math.MaxInt64
 	}
-	seconds := 0.25 + 1.5*c.window.Trip().Seconds() // of the lane's traffic
+	seconds := 0.25 + 1.5*c.window.Trip().Seconds() // keep this many seconds of traffic in flight
 	return int64(min(max(rate*seconds, windowMin), windowMax))
 }
 
-// cappedWindowOf returns a source's part of [Client.cappedWindow]. A source that sends whole messages in turn gets all of
-// it. It is called under the lock.
+// cappedWindowOf returns how many bytes the sending process src may have in flight under the peer's bandwidth cap, or
+// math.MaxInt64 if there is no cap. A process normally gets its share of the total. But a process of release 0.5.0 or
+// earlier, which does not report how many of its feeds wait, gets the whole amount. The caller holds c.mu.
 func (c *Client) cappedWindowOf(src *sourceState) int64 {
 	window := c.cappedWindow()
 	if !src.shared || window == math.MaxInt64 {
@@ -40,13 +43,16 @@ func (c *Client) cappedWindowOf(src *sourceState) int64 {
 	return c.shareOf(src, window)
 }
 
-// charge counts a frame of n bytes against the cap. It is called under the lock.
+// charge counts a received frame of n bytes against the peer's bandwidth cap. The bytes stay unacknowledged, in
+// src.pending, until the goroutine of [Client.pay] finds that the cap allows them. That slows the sending process src
+// down. The caller holds c.mu.
 func (c *Client) charge(src *sourceState, n int) {
 	if c.lane.Rate() == 0 {
 		src.pending = 0
 		return
 	}
-	// More was granted before the cap was set or lowered. To pay for that would stop all feeds for long.
+	// Bound the pending bytes. Far more may have been in flight when the cap was set or lowered, and to wait until the cap
+	// allows all of that would stop the feeds for a long time.
 	src.pending = min(src.pending+int64(n), 2*c.cappedWindow())
 	if !src.paying {
 		src.paying = true
@@ -54,9 +60,13 @@ func (c *Client) charge(src *sourceState, n int) {
 	}
 }
 
-// pay acknowledges a source's bytes as the lane allows them, until none are pending. Each step lets several frames pass,
-// because a source sends all its heads only after a frame that has not waited. Sources take their steps in turn, so the
-// sizes of the steps divide the lane.
+// pay enforces the peer's bandwidth cap on the sending process src. Step by step, it waits until the cap allows some of
+// the bytes that were received from src, and then acknowledges them, so that src may send more. It returns when no
+// bytes are pending, or when src has been dropped.
+//
+// A step is large enough for several frames, because a source sends all its queued heads only after a frame that did
+// not have to wait. The sources take their steps in turn, so the sizes of their steps decide how the bandwidth is
+// divided.
 func (c *Client) pay(src *sourceState) {
 	for more := true; more; {
 		c.mu.Lock()
@@ -75,8 +85,10 @@ func (c *Client) pay(src *sourceState) {
 	}
 }
 
-// taken returns how many bytes to acknowledge along with a window. urgent means that the cap keeps the source quiet: it
-// then gets one frame in advance, so that it does not count as lost.
+// taken returns the total of received bytes to acknowledge to a sending process, which may then send window bytes
+// beyond that total. Bytes that the bandwidth cap has not allowed yet are normally left out. urgent means that this has
+// kept the process silent for half a heartbeat interval. The total is then raised just enough for one more frame, so
+// that the silent process is not taken for lost.
 func (s *sourceState) taken(window int64) (bytes int64, urgent bool) {
 	bytes = s.received - s.pending
 	urgent = s.pending > 0 && time.Since(s.lastSeen) > heartbeatInterval/2
@@ -86,14 +98,19 @@ func (s *sourceState) taken(window int64) (bytes int64, urgent bool) {
 	return bytes, urgent
 }
 
-// dateHeads updates headsAt and waitedAt for a delivered frame. before is the arrival of the previous frame, and roomLeft
-// means that heads have not filled this one. See [sender.appendControl] for the heads that a source holds back.
+// dateHeads is called for each frame from a sending process (the source). It updates s.headsAt, the time up to which
+// the source's heads are known to have arrived. A head says how far a journal reaches. A source holds heads back if its
+// previous frame had to wait for flow control, or if the frame is full. So only a frame for which neither is true
+// advances headsAt. dateHeads also records whether this frame had to wait.
+//
+// before is the arrival time of the previous frame, or zero for the first frame. roomLeft means that heads have not
+// filled this frame.
 func (s *sourceState) dateHeads(frame events.FeedFrame, before time.Time, roomLeft bool) {
-	hasAllHeads := roomLeft && !s.waited // of those that were queued when the source gathered the frame
+	hasAllHeads := roomLeft && !s.waited // the frame has all heads that were queued when the source built it
 	switch {
 	case before.IsZero(), hasAllHeads && (frame.Shared || !frame.Waited):
 		s.headsAt = s.lastSeen
-	case hasAllHeads: // up to release 0.5.0, a source gathers a frame before it waits
+	case hasAllHeads: // up to release 0.5.0, a source builds a frame before it waits, so these heads are older
 		s.headsAt = before
 	}
 	s.waited = frame.Waited
@@ -112,8 +129,9 @@ func (f *Feed) sourceWaits() bool {
 	return f.source != nil && time.Since(f.source.waitedAt) < sourceTimeout
 }
 
-// MayWaitForOthers reports whether the feed can be silent only because other feeds have their turn. That lasts long under
-// a low cap, and if more feeds have a backlog than their source has readers.
+// MayWaitForOthers reports whether a silence of this feed may just mean that other feeds from the same source have
+// their turn. Such a wait can be long if the source has more to send than it may, and either the peer has a bandwidth
+// cap, or more feeds have data waiting than the source can read at a time.
 func (f *Feed) MayWaitForOthers() bool {
 	if !f.sourceWaits() {
 		return false
@@ -123,21 +141,27 @@ func (f *Feed) MayWaitForOthers() bool {
 	return f.client.lane.Rate() > 0 || f.source.crowded
 }
 
-// CapHoldsBack reports whether the cap delays so many bytes of the feed's journal for long. At a source that does not share
-// by bytes, even a few wait for the other feeds' messages.
+// CapHoldsBack reports whether the peer's bandwidth cap explains why the given number of bytes of the feed's journal
+// have not arrived. That is so if the source has more to send than the cap allows, and those bytes need more than a
+// second at this feed's share of the cap. A source of release 0.5.0 or earlier sends whole messages in turn, so there
+// even a few bytes wait for the other feeds.
 func (f *Feed) CapHoldsBack(bytes uint64) bool {
 	shared, exceeds := f.exceedsShare(bytes, f.client.lane.Rate())
 	return f.Throttled() && (!shared || exceeds)
 }
 
-// LinkHoldsBack is CapHoldsBack for a full link without a cap. It is false at a source that does not share by bytes.
+// LinkHoldsBack reports whether a saturated link without a bandwidth cap explains why the given number of bytes of the
+// feed's journal have not arrived. That is so if those bytes need more than a second at this feed's share of the link.
+// It is always false for a source of release 0.5.0 or earlier, which does not divide the link evenly among its feeds.
 func (f *Feed) LinkHoldsBack(bytes uint64) bool {
 	shared, exceeds := f.exceedsShare(bytes, f.client.window.Rate())
 	return f.client.lane.Rate() == 0 && f.sourceWaits() && shared && exceeds
 }
 
-// exceedsShare reports whether the source shares by bytes, and whether bytes exceed a second of the feed's share of a rate.
-// A rate of zero is unknown.
+// exceedsShare reports in exceeds whether the given bytes need more than a second at this feed's share of rate. rate is
+// in bytes per second, and is divided evenly among the feeds that have data waiting. A rate of zero is unknown, and is
+// never exceeded. shared reports whether the feed's source really divides the bandwidth in that way, which releases up
+// to 0.5.0 do not.
 func (f *Feed) exceedsShare(bytes uint64, rate float64) (shared, exceeds bool) {
 	f.client.mu.Lock()
 	defer f.client.mu.Unlock()
@@ -147,7 +171,9 @@ func (f *Feed) exceedsShare(bytes uint64, rate float64) (shared, exceeds bool) {
 	return shared, exceeds
 }
 
-// heldSince returns [Head.HeldSince] for a head that is being delivered.
+// heldSince returns since when the source may have held back a head that is arriving now. A head says how far the
+// journal reaches, and a source delays heads while it has more to send than it may. The result is zero if the source is
+// not in that state.
 func (f *Feed) heldSince() time.Time {
 	if !f.sourceWaits() {
 		return time.Time{}
@@ -155,7 +181,9 @@ func (f *Feed) heldSince() time.Time {
 	return f.LastSeen().Add(-f.headDelay())
 }
 
-// headDelay returns for how long before the last frame a busy source may have held back a head.
+// headDelay returns for how long, before the last frame arrived, the source may have been holding back a head, which
+// says how far a journal reaches. A source delays heads while it has more to send than it may. The result is zero if
+// that has never happened.
 func (f *Feed) headDelay() time.Duration {
 	f.client.mu.Lock()
 	defer f.client.mu.Unlock()

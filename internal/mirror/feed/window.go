@@ -27,9 +27,10 @@ const (
 // targetQueueDelay is how long data may queue in front of a link: more makes nothing faster, and every request slower.
 const targetQueueDelay = 100 * time.Millisecond
 
-// A link's path may change, so its shortest round trip is measured again in a lull, with 1/lullPart of the window. A lull
-// begins with each lullInterval of the wall clock. So all nodes at both ends of a link have it together: one that measured
-// another's queue would then add as much again, and starve the other. It lasts lullMin, and at least lullSamples.
+// A link's route may change, so its shortest round trip is measured again in a lull: a period in which only 1/lullPart of
+// the window is used. A lull lasts lullMin, and at least lullSamples measurements. It begins with each lullInterval of the
+// wall clock, so that all nodes at both ends of a link have their lulls together. Otherwise a node would take the queue
+// of another node for a part of the shortest round trip, add its own queue on top, and starve the other node.
 const (
 	lullInterval = time.Minute
 	lullMin      = time.Second
@@ -54,8 +55,10 @@ type Sample struct {
 // rate is the received bytes per second.
 func (s Sample) rate() float64 { return float64(s.Bytes) / max(s.Over, time.Millisecond).Seconds() }
 
-// nextLimit returns the next size of the window. It grows while the window is full and data hardly queues, and falls
-// back to the link's capacity when data queues for long.
+// nextLimit returns the next limit for the bytes in flight over a link, given the present limit and the latest
+// measurement s. The time that data spends in queues is the measured round trip minus the shortest one. The limit grows
+// while it holds traffic back (s.Full) and that time is short. If data queues for long, the limit shrinks towards what
+// the link can carry.
 func nextLimit(limit int64, s Sample) int64 {
 	queue := s.Trip - s.Least
 	tolerated := targetQueueDelay + s.Least/2
@@ -64,13 +67,14 @@ func nextLimit(limit int64, s Sample) int64 {
 	case s.Full && queue < tolerated/8:
 		limit *= 2
 	case s.Full && queue < tolerated:
-		// A sample shows the queue of the previous size. To double again could make a synchronous flush wait for a second.
+		// Grow with care, because the sample shows only the queue that the previous limit caused. Doubling again could
+		// make a synchronous flush wait for a second.
 		limit = min(2*limit, max(limit, fitting*3/2))
 	case queue > 2*tolerated:
 		limit = max(limit/2, fitting)
 	case s.Full:
-		// Other nodes may use the same link, and see the same queue. It shrinks all windows by the same part, and small ones
-		// grow by a larger part. So they settle at one size.
+		// Other nodes may use the same link, and see the same queue. That queue shrinks every node's limit by the same
+		// fraction, while a small limit grows by a larger fraction than a large limit. So all limits settle at one size.
 		excess := float64(queue-tolerated) / float64(tolerated)
 		limit += int64(math.Sqrt(float64(limit)*windowStep) - float64(limit)*excess*windowDecay)
 	}
@@ -114,7 +118,12 @@ func NewWindowWithin(b memory.Budget) *Window {
 // NewWindowUpTo returns a window that grows to at most the given number of bytes.
 func NewWindowUpTo(most int64) *Window { return &Window{limit: windowInitial, limitMax: most} }
 
-// Fit adapts the window to a new sample. It overwrites the sample's Full and Least with its own values.
+// Fit adapts the limit of bytes in flight to a new measurement of the link. It replaces the sample's Full and Least by
+// the window's own values.
+//
+// Fit also begins a lull: a short period with fewer bytes in flight, in which queues drain, so that the link's shortest
+// round trip can be measured again. A lull begins once in each lullInterval, and when the limit has fallen to a small
+// part of its peak. Measurements from a lull do not change the limit.
 func (w *Window) Fit(s Sample) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -129,7 +138,7 @@ func (w *Window) Fit(s Sample) {
 		w.continueLull(s)
 		return
 	}
-	if w.lull.ended {
+	if w.lull.ended { // this sample still shows the reduced traffic of the lull
 		w.lull.ended = false
 		return
 	}
@@ -153,7 +162,9 @@ func (w *Window) Fit(s Sample) {
 	}
 }
 
-// continueLull takes a sample during a lull, which does not adjust the limit. It is called under the lock.
+// continueLull handles a measurement during a lull, a short period with fewer bytes in flight, in which the link's
+// shortest round trip is measured again. When the lull has lasted long enough, continueLull ends it, and adopts the
+// lull's shortest round trip as the link's. The caller holds w.mu.
 func (w *Window) continueLull(s Sample) {
 	w.lull.minTrip = min(w.lull.minTrip, s.Trip)
 	if w.lull.samples < lullSamples || s.At.Sub(w.lull.due).Abs() < lullMin {
@@ -165,7 +176,8 @@ func (w *Window) continueLull(s Sample) {
 	w.lull = lull{due: w.lull.due, ended: true}
 }
 
-// capacity is how many bytes may be in flight now. It is called under the lock.
+// capacity returns how many bytes may be in flight now. That is the limit, or only a part of it during a lull, in which
+// queues drain so that the link's shortest round trip can be measured. The caller holds w.mu.
 func (w *Window) capacity() int64 {
 	if w.lull.samples > 0 {
 		return w.limit / lullPart
@@ -173,7 +185,8 @@ func (w *Window) capacity() int64 {
 	return w.limit
 }
 
-// Filled returns a channel that is closed once the window has limited the sending since the last sample.
+// Filled returns a channel that is closed when the window holds traffic back. The channel is closed at once if that has
+// already happened since the last call of [Window.Fit].
 func (w *Window) Filled() <-chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()

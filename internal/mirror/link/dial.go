@@ -37,8 +37,9 @@ type Wire struct {
 	Ended context.Context //nolint:containedctx // see above
 }
 
-// abort closes the socket of a lost wire. A write that waits for space holds the lock of the NATS connection, so until
-// it fails, no request can end with its context, and the connection cannot be closed.
+// abort closes the socket of a connection that is considered lost. A write that waits for space in the socket holds the
+// lock of the NATS connection. Until that write fails, no request can be cancelled, and the NATS connection cannot be
+// closed. Closing the socket makes the write fail.
 func (w *Wire) abort() { _ = w.socket.Close() }
 
 // traffic counts the bytes received over a connection.
@@ -70,8 +71,10 @@ type address struct {
 	options  []nats.Option
 }
 
-// dial connects to an address. The attempts rotate through its nodes, and the first that succeeds wins. Errors leave it
-// to the caller to name the address.
+// dial connects to another site's NATS, and returns the first connection that succeeds. It tries the site's nodes in
+// rotation, and starts a further attempt about every dialInterval while the earlier attempts still run. It gives up
+// when all attempts have failed, when every node has denied access, or after dialTimeout. Its errors do not name the
+// address; the caller adds that.
 func dial(ctx context.Context, to address) (*Wire, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	attempts := &attempts{ctx: ctx, to: to, won: make(chan *Wire), failed: make(chan failedAttempt)}
@@ -126,7 +129,8 @@ type failedAttempt struct {
 	err error
 }
 
-// begin starts an attempt at the next node, which reports to won or failed.
+// begin starts an attempt to connect to the site's next node. The attempt sends its result to a.won or a.failed. If the
+// dial has ended by then, the attempt closes its connection instead.
 func (a *attempts) begin() {
 	url := a.to.urls[a.started%len(a.to.urls)]
 	a.started++
@@ -147,7 +151,8 @@ func (a *attempts) begin() {
 	})
 }
 
-// connect makes one attempt to connect to url.
+// connect makes one attempt to connect to the NATS server at url, with the settings in to. ctx bounds only the attempt.
+// The connection never reconnects, and counts the bytes that it receives.
 func connect(ctx context.Context, to address, url string) (*Wire, error) {
 	ended, end := context.WithCancel(context.Background())
 	d := &dialer{ctx: ctx, traffic: newTraffic()}
@@ -214,7 +219,8 @@ func (d *dialer) watch(conn net.Conn, err error) (net.Conn, error) {
 	return countedConn{detour.Strict(conn), d.traffic}, nil
 }
 
-// keep lets the connections outlive ctx. It returns false if ctx has closed them already.
+// keep is called when connecting has succeeded. It stops the end of d.ctx from closing the sockets that d has opened.
+// It returns false if it is too late, because d.ctx has ended already.
 func (d *dialer) keep() bool {
 	kept := true
 	for _, stop := range d.stop {

@@ -90,8 +90,10 @@ const requestBytes = 4 << 10
 // slotKey marks a context that holds a request slot of a link.
 type slotKey struct{}
 
-// AcquireSlot waits for a slot for one request, or for several that are sent one after the other with the returned
-// context; done releases it. Only ctx ends the wait: a request's timeout starts when it has its slot.
+// AcquireSlot waits until the link to the peer has room for one more request in flight, and reserves that slot until
+// done is called. Several requests may use the slot one after the other: a further AcquireSlot with the returned
+// context returns at once. Only ctx ends the wait, so a request's own timeout should start after it. A slot that is
+// held for too long is released by itself, so that a hanging node does not block other requests.
 func (k *Link) AcquireSlot(ctx context.Context) (slot context.Context, done func(), err error) {
 	if ctx.Value(slotKey{}) == k {
 		return ctx, func() {}, nil
@@ -142,7 +144,8 @@ func (l *Links) Join(ctx context.Context, peer events.PeerAdded) (*Link, error) 
 	}
 }
 
-// findOrDial returns the live or pending link to a peer, or begins to dial one.
+// findOrDial returns the link to a peer that is established or still being dialled. If there is none, it starts to dial
+// in the background. The caller waits for the result's channel done, and then finds the link or the error in it.
 func (l *Links) findOrDial(at peers.Endpoint, peer events.PeerAdded) *pending {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -181,7 +184,9 @@ func (l *Links) findOrDial(at peers.Endpoint, peer events.PeerAdded) *pending {
 // show the queue on the route to another node, in which pings and lease renewals wait too.
 const sameSiteBytes = 512 << 10
 
-// connect makes both connections.
+// connect establishes a new link to a peer. It makes the link's two NATS connections concurrently: Talk for requests,
+// and Bulk for journals and objects. It also sets up the link's window, which bounds the bytes in flight, and its
+// bandwidth limits.
 func (l *Links) connect(peer events.PeerAdded) (*Link, error) {
 	url, options, err := l.dialer.Route(peer)
 	if err != nil {
@@ -272,7 +277,8 @@ const (
 	silenceTimeout = 3 * time.Second
 )
 
-// run probes the link until it ends.
+// run measures round trips on both connections of the link, until the link is ended or a connection is lost. Then it
+// closes the link.
 func (k *Link) run() {
 	defer k.close()
 	defer k.end()
@@ -286,7 +292,9 @@ func (k *Link) run() {
 	}
 }
 
-// probe measures round trips until the wire ends, or is silent. With adapt it passes the samples to the window.
+// probe repeatedly measures the round-trip time of a connection to a peer. It returns an error when ctx ends, or when
+// the connection closes or stays silent for too long. If adapt is set, probe passes each measurement to window, which
+// adapts the allowed bytes in flight to it.
 func (w *Wire) probe(ctx context.Context, window *feed.Window, adapt bool) error {
 	var least time.Duration
 	before := w.traffic.bytes.Load()
@@ -299,7 +307,7 @@ func (w *Wire) probe(ctx context.Context, window *feed.Window, adapt bool) error
 		if least == 0 || trip < least {
 			least = trip
 		}
-		least += least / 256 // a link's path may change
+		least += least / 256 // let the minimum rise slowly, because the network route may become longer
 		now := time.Now()
 		bytes := w.traffic.bytes.Load()
 		if adapt {
@@ -313,11 +321,16 @@ func (w *Wire) probe(ctx context.Context, window *feed.Window, adapt bool) error
 	}
 }
 
-// awaitNextProbe waits until the next probe is due, after one whose round trip took trip.
+// awaitNextProbe waits until the next measurement of the connection's round-trip time is due. trip is the result of the
+// last measurement. The pause is normally up to probeInterval. If adapt is set, the pause is cut short once the window,
+// the limit of bytes in flight, holds traffic back, so that the window can adapt sooner. An error means that the
+// connection has closed, or that ctx has ended.
 func (w *Wire) awaitNextProbe(ctx context.Context, window *feed.Window, adapt bool, trip time.Duration) error {
 	began := time.Now()
 	interval := probeInterval
-	if trip < busyProbeInterval { // otherwise the pause could be much shorter than the trip
+	// Align the probe with the next tick of the clock. That can make the pause very short, so do it only if round trips
+	// are short too.
+	if trip < busyProbeInterval {
 		interval = max(wait.UntilTick(probeInterval), busyProbeInterval)
 	}
 	due := time.NewTimer(interval)
@@ -341,8 +354,10 @@ func (w *Wire) awaitNextProbe(ctx context.Context, window *feed.Window, adapt bo
 	}
 }
 
-// untilBusyProbe returns the rest of a pause of length interval, if the window has filled after elapsed. Unless it
-// filled at once, more data must arrive before a sample shows the link's capacity.
+// untilBusyProbe returns how much longer to wait for the next round-trip probe, once the link's limit of bytes in
+// flight has been reached. interval is the planned length of the pause between two probes, and elapsed is how much of
+// it has passed. If the limit was reached right after the last probe, the next probe follows quickly. Otherwise the
+// link was not busy at first, so more data must arrive before a measurement shows the link's capacity.
 func untilBusyProbe(elapsed, interval time.Duration) time.Duration {
 	const step = probeInterval / 8
 	if elapsed <= busyProbeInterval {
@@ -351,8 +366,9 @@ func untilBusyProbe(elapsed, interval time.Duration) time.Duration {
 	return min(interval-elapsed, step-(elapsed-busyProbeInterval)%step)
 }
 
-// measureTrip measures one round trip, whose reply queues after all that was sent before. It returns an error if the
-// wire has ended, or no byte has arrived for too long.
+// measureTrip calls ping, and returns how long the reply took. The reply queues after all data that was sent before it,
+// so a long trip alone is no failure. But if no byte at all arrives for silenceTimeout plus two round trips,
+// measureTrip closes the socket and returns an error. least is the shortest recent round trip.
 func (w *Wire) measureTrip(ctx context.Context, least time.Duration, ping func(context.Context) error) (time.Duration, error) {
 	var probing sync.WaitGroup
 	defer probing.Wait()

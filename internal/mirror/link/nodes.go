@@ -30,7 +30,9 @@ type nodes struct {
 	checked  time.Time
 }
 
-// preferredFirst moves the node that a check has chosen for a list of URLs to the front of urls.
+// preferredFirst reorders urls, the addresses of a peer's nodes, so that a preferred node is tried first. A node is
+// preferred if [Link.CheckNode] has moved an earlier link to it. list is the peer's comma-separated list of URLs, under
+// which that choice is stored.
 func (l *Links) preferredFirst(list string, urls []string) []string {
 	preferred, _ := l.preferred.Load(list)
 	if i := slices.IndexFunc(urls, func(url string) bool { return url == preferred }); i > 0 {
@@ -42,9 +44,10 @@ func (l *Links) preferredFirst(list string, urls []string) []string {
 // HasOtherNodes reports whether [Link.CheckNode] can have any effect.
 func (k *Link) HasOtherNodes() bool { return k.nodes != nil }
 
-// CheckNode checks in the background that the link's node has a quorum and, unless id is empty, that it reaches the host
-// of that directory. If only another node of the peer does, the link ends, and the next one begins there. CheckNode does
-// nothing if a check is running, or the last one ended less than interval ago.
+// CheckNode checks in the background that the peer's node to which the link is connected has a quorum. Unless id is
+// empty, that node must also reach the host of the directory id. If the node fails the check and another node of the
+// peer passes it, the link ends, and the next link tries that other node first. CheckNode does nothing if a check is
+// running, or if the last check ended less than interval ago.
 func (k *Link) CheckNode(peer events.PeerAdded, id events.DirectoryID, interval time.Duration) {
 	n := k.nodes
 	if n == nil {
@@ -65,7 +68,9 @@ func (k *Link) CheckNode(peer events.PeerAdded, id events.DirectoryID, interval 
 	}()
 }
 
-// checkNode is the work of [Link.CheckNode]. serves reports whether a wire's node is good enough.
+// checkNode moves the link to another node of the peer, if the present node fails a test and the other node passes it.
+// serves is that test, and gets a connection to the node. To move the link, checkNode marks the other node as preferred
+// and ends the link, so that its users connect again.
 func (k *Link) checkNode(serves func(context.Context, *Wire) bool) {
 	step := func(f func(context.Context) bool) bool {
 		ctx, cancel := context.WithTimeout(k.Ended, checkTimeout+checkTrips*k.Window.Trip())

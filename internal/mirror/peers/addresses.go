@@ -37,8 +37,9 @@ func Shuffled(list string) []string {
 	return all
 }
 
-// List joins addresses into one sorted, comma-separated list, and drops the last ones until it is shorter than bytesMax
-// or has one left. Loopback is left out if there is anything else: it would lead a peer to its own machine.
+// List joins the addresses of a site's nodes into one sorted, comma-separated list for its peers. It drops addresses
+// from the end until the list is shorter than bytesMax, but keeps at least one address. Loopback addresses are left out
+// if there is any other address, because they would lead a peer to its own machine.
 func List(addresses []string, bytesMax int) string {
 	all := slices.Compact(slices.Sorted(slices.Values(addresses)))
 	if remote := slices.DeleteFunc(slices.Clone(all), isLoopback); len(remote) > 0 {
@@ -60,7 +61,8 @@ func Overlap(a, b string) bool {
 	return slices.ContainsFunc(Addresses(a), func(one string) bool { return slices.Contains(Addresses(b), one) })
 }
 
-// Reach connects to whichever address of a list answers first. nats.go would try them in turn, and wait for each
+// Reach connects to whichever NATS server in a comma-separated list answers first. Its attempts overlap, each starting
+// at most headStart after the previous one. The NATS library would try the servers one at a time, and wait for each
 // node that is frozen or cut off.
 func Reach(list string, options ...nats.Option) (*nats.Conn, error) {
 	type try struct {
@@ -104,8 +106,9 @@ func Reach(list string, options ...nats.Option) (*nats.Conn, error) {
 	return nil, failure
 }
 
-// Detours returns the options with which a connection to a peer may use its other nodes; see package detour. It uses only
-// the addresses in the peer's record.
+// Detours returns NATS options that let requests to a peer go through another node of the peer, if the connected node
+// cannot serve them; see package detour. Only the addresses in the peer's record are used. The result is nil if the
+// peer has one address, or is this site itself.
 func Detours(peer events.PeerAdded) []nats.Option {
 	if peer.SameSite || len(Addresses(peer.URL)) == 1 {
 		return nil
@@ -114,8 +117,9 @@ func Detours(peer events.PeerAdded) []nats.Option {
 	return []nats.Option{nats.IgnoreDiscoveredServers(), detour.Allow(probe, Addresses(peer.URL)...)}
 }
 
-// MoreInformative returns the more informative of two connection errors: a refusal rather than a timeout. before may be
-// nil.
+// MoreInformative returns whichever of two connection errors tells an operator more. It keeps the earlier error,
+// before, if that has a specific cause such as a refused key. If before is nil, or only says that the site was not
+// reached, it returns the later error, now.
 func MoreInformative(before, now error) error {
 	if before != nil && ClassifyDialError(before, "").Code != fault.Timeout {
 		return before

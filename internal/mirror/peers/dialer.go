@@ -45,7 +45,8 @@ func (d Dialer) Public() string {
 	return d.Key.Public()
 }
 
-// PairingKey returns the public half of the site's pairing key for the peer with a UUID; empty: it has none.
+// PairingKey returns the public half of the key that this site uses for one peer only, given the peer's UUID. That
+// pairing key is derived from the site's own key. The result is empty if the site has no key.
 func (d Dialer) PairingKey(peer string) string {
 	if d.Key == nil {
 		return ""
@@ -89,8 +90,9 @@ func (d Dialer) Options(peer events.PeerAdded) ([]nats.Option, error) {
 	return d.With(key, peer.Authority)
 }
 
-// With returns the options for a connection to another site that authenticates with key, or not at all if key is nil.
-// If that site has an authority, in PEM, the connection needs TLS and trusts no other.
+// With returns the NATS options for a connection to another site. The connection authenticates with key, or not at all
+// if key is nil. authority is that site's own certificate authority in PEM, or empty. If it is given, the connection
+// requires TLS, and trusts only that authority.
 func (d Dialer) With(key *keys.Key, authority string) ([]nats.Option, error) {
 	options := key.Options()
 	if authority != "" {
@@ -122,8 +124,9 @@ func EndpointOf(peer events.PeerAdded) Endpoint {
 	}
 }
 
-// ClassifyDialError classifies a failure to reach another site's NATS by what an operator must do about it. whose
-// names the credentials that were used.
+// ClassifyDialError turns a failure to connect to another site's NATS into an error whose code says what an operator
+// must fix: Denied for a key or TLS, Usage for an unreadable file, and Timeout for anything else. An error that has a
+// code already keeps it. The parameter whose describes the credentials for the message, as in "the key of this site".
 func ClassifyDialError(err error, whose string) *fault.Error {
 	var authority *tls.CertificateVerificationError
 	var record tls.RecordHeaderError
@@ -154,8 +157,9 @@ func Denied(ctx context.Context) bool { return errors.Is(context.Cause(ctx), err
 // connectTimeout is how long another site's NATS may be silent while this site connects.
 const connectTimeout = 5 * time.Second
 
-// Visit connects to another site for a few requests. They should use the returned context, which ends when one of them
-// is denied. leave closes the connection, as does the end of ctx.
+// Visit opens a short-lived connection to a peer site, for a few requests. The requests should use the returned context
+// visit, which ends if the peer's NATS does not permit one of them. The function leave closes the connection, as does
+// the end of ctx. The parameter from goes into the connection's name, from which the peer derives its permissions.
 func (d Dialer) Visit(
 	ctx context.Context, peer events.PeerAdded, from string,
 ) (nc *nats.Conn, visit context.Context, leave func(), err error) {
@@ -235,12 +239,13 @@ func Cause(err error) string {
 	return err.Error()
 }
 
-// signedBytes returns the bytes that are signed for a request from site to site, with the site's key.
-// A grant proves that some peer of the pool sent the request; the signature proves which.
+// signedBytes returns the bytes that a site signs, with its key, for a request to another site. The NATS permissions
+// prove only that some peer of the pool has sent the request, and the signature proves which peer. The bytes include
+// the subject, which names the request and the pool.
 //
-// The same key signs the nonce of any peer that refuses the pairing key, and that peer may choose its nonce.
-// A nonce is always UTF-8 text, so these bytes begin with a byte that no text has. They include the subject, which
-// names the request and the pool.
+// A site may also use the same key to log in at a peer, by signing a nonce that the peer chooses. That peer must not
+// get a valid signature of a request in this way. A nonce is always UTF-8 text, so these bytes begin with 0xff, which
+// no such text contains.
 func signedBytes(subject string, body []byte) []byte {
 	return append([]byte("\xff"+subject+"\n"), body...)
 }

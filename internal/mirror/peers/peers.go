@@ -25,7 +25,8 @@ func New() *Peers {
 	return &Peers{byPool: map[string]map[string]events.PeerAdded{}, enabled: map[string]bool{}, copyOf: map[string]string{}}
 }
 
-// Evolve applies one fact of the stream.
+// Evolve updates the peers and the mirroring state of the pools from one fact of the stream POOLS. A snapshot of the
+// stream replaces all earlier state.
 func (p *Peers) Evolve(_ uint64, fact events.Fact) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -76,7 +77,8 @@ func (p *Peers) Receivable(pool string) []events.PeerAdded {
 	return list
 }
 
-// Mirroring returns the peers of a pool in either direction, by name, or none while the pool is not mirrored.
+// Mirroring returns all peers of a pool, whether they send or receive, sorted by site name. It returns nil while
+// mirroring of the pool is disabled.
 func (p *Peers) Mirroring(pool string) []events.PeerAdded {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -86,8 +88,9 @@ func (p *Peers) Mirroring(pool string) []events.PeerAdded {
 	return slices.SortedFunc(maps.Values(p.byPool[pool]), func(a, b events.PeerAdded) int { return strings.Compare(a.Site, b.Site) })
 }
 
-// Check returns an error if the site of that UUID may not follow a pool's directories
-// here: it is no peer, or the pool is not mirrored.
+// Check returns an error if the site with the given UUID may not follow the directories of a local pool: either that
+// site is not a peer of the pool, or mirroring of the pool is disabled. The errors are worded for the other site, so
+// they call this site "there".
 func (p *Peers) Check(pool, site string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -100,7 +103,8 @@ func (p *Peers) Check(pool, site string) error {
 	return nil
 }
 
-// Bandwidths returns the caps of the peers that have one, by UUID. While a peer's pools differ, the lowest counts.
+// Bandwidths returns the bandwidth cap of each peer site that has one, by the site's UUID. A cap is recorded for each
+// pool that is shared with the peer. If those records differ, the lowest cap counts.
 func (p *Peers) Bandwidths() map[string]uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -146,8 +150,9 @@ func (p *Peers) Has(pool, site string) bool {
 	return ok
 }
 
-// HasSuccessor reports whether another local pool is now paired with the remote pool of a former peer. The peer's site
-// uses the same names for the followers of both local pools.
+// HasSuccessor reports whether another local pool is now paired with the same remote pool as former, a pairing that has
+// been removed. That matters because the remote site knows the followers of both local pools by the same names. It is
+// unrelated to a successor in a forced promotion.
 func (p *Peers) HasSuccessor(former events.PeerAdded) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -50,8 +50,8 @@ type handshake struct {
 	r    *bufio.Reader
 }
 
-// dial connects and exchanges the handshake flags. ctx bounds that and all later I/O, until the returned function
-// detaches it from the connection. That function must be called once.
+// dial connects to an NBD server, and exchanges the handshake flags. When ctx ends, all I/O on the connection fails.
+// The returned function removes that tie to ctx, and must be called once. It returns an error if ctx has already ended.
 func dial(ctx context.Context, network, address string) (*handshake, func() error, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, network, address)
 	if err != nil {
@@ -90,8 +90,9 @@ func (h *handshake) exchangeFlags() error {
 	return err
 }
 
-// request sends an option and calls each for every answer before the final one. It returns a [*RefusedError] if the
-// final one is a refusal.
+// request sends a handshake option, and reads the server's answers up to the final one, which is an acknowledgement or
+// a refusal. It passes every earlier answer to the callback each, which may be nil if no such answer is expected. A
+// refusal is returned as a [*RefusedError].
 func (h *handshake) request(opt wire.Option, data []byte, each func(wire.OptReply, []byte) error) error {
 	if _, err := h.conn.Write(wire.AppendOption(nil, opt, data)); err != nil {
 		return fmt.Errorf("send an NBD option: %w", err)
@@ -127,7 +128,8 @@ func (h *handshake) request(opt wire.Option, data []byte, each func(wire.OptRepl
 	}
 }
 
-// try is request for an optional feature: a refusal is not an error. It reports whether the server agreed.
+// try sends a handshake option for a feature that the client can do without, and reports whether the server agreed. A
+// refusal is not an error. The parameters are those of [handshake.request].
 func (h *handshake) try(opt wire.Option, data []byte, each func(wire.OptReply, []byte) error) (bool, error) {
 	err := h.request(opt, data, each)
 	var refused *RefusedError
@@ -161,8 +163,9 @@ func List(ctx context.Context, network, address string) ([]string, error) {
 	return names, h.request(wire.OptAbort, nil, nil)
 }
 
-// Private sends [wire.OptPrivate], and returns the server's answer and the connection, which the caller must close. The
-// answer says whether the connection has entered transmission. ctx bounds the call.
+// Private connects to a server, and sends request in Tidemark's own handshake option, [wire.OptPrivate]. It returns the
+// server's reply and the connection, which the caller must close. The content of the reply says whether the connection
+// now carries NBD I/O requests. ctx bounds only the call.
 func Private(ctx context.Context, network, address string, request []byte) (reply []byte, _ net.Conn, err error) {
 	h, detach, err := dial(ctx, network, address)
 	if err != nil {
@@ -188,7 +191,9 @@ type params struct {
 	context    uint32 // the number of base:allocation
 }
 
-// enter negotiates for an export and goes into transmission.
+// enter completes the handshake for an export, after which the connection carries I/O requests. It also asks for
+// structured replies and for allocation status, but does without them if the server refuses. It returns what was
+// agreed.
 func (h *handshake) enter(export string) (params, error) {
 	p := params{payloadMax: wire.PayloadDefault}
 	var err error

@@ -28,7 +28,8 @@ func (c *Conn) receive() {
 	}
 }
 
-// readReply reads one simple reply or one chunk.
+// readReply reads one simple reply, or one chunk of a structured reply, from the server. If that completes a request,
+// it passes the result to the request's caller. An error means that the connection is unusable.
 func (c *Conn) readReply() error {
 	// Both kinds of header have the cookie at the same place; see package wire for their layouts.
 	var b [wire.StructuredSize]byte
@@ -74,7 +75,8 @@ func (c *Conn) readReply() error {
 	return nil //nolint:nilerr // the error goes to the caller of the request
 }
 
-// readSimple reads the rest of a simple reply.
+// readSimple handles a simple NBD reply to the request k, whose header has been read and has the error number errno. It
+// reads the data of a successful READ, and completes the request.
 func (c *Conn) readSimple(k *call, errno Errno) error {
 	// With structured replies, a READ never has a simple one, and a BLOCK_STATUS only for an error.
 	structuredRead := k.request.Command == wire.CmdRead && c.params.structured
@@ -128,7 +130,8 @@ func (c *Conn) readChunk(k *call, kind wire.ChunkType, length uint32) error {
 	return fmt.Errorf("the NBD server sent a chunk of type %#x with %d bytes", kind, length)
 }
 
-// readOffset reads a chunk's offset, and returns the destination of its n bytes.
+// readOffset reads the offset at the start of a chunk that answers n bytes of the READ k. It returns the part of the
+// READ's buffer that the caller must fill, and counts that part as answered.
 func (c *Conn) readOffset(k *call, n uint64) ([]byte, error) {
 	var b [8]byte
 	if _, err := io.ReadFull(c.r, b[:]); err != nil {
@@ -159,7 +162,8 @@ func (c *Conn) readHole(k *call) error {
 	return err
 }
 
-// readStatus reads the extents of base:allocation.
+// readStatus reads a chunk of length bytes that answers the BLOCK_STATUS request k, and stores its allocation extents
+// in k.
 func (c *Conn) readStatus(k *call, length uint32) error {
 	b := make([]byte, length)
 	if _, err := io.ReadFull(c.r, b); err != nil {
@@ -183,7 +187,8 @@ func (c *Conn) readStatus(k *call, length uint32) error {
 	return nil
 }
 
-// readError reads an error chunk.
+// readError reads an error chunk of length bytes, and stores the server's error in the request k, unless k has one
+// already. It returns an error itself only if the chunk is malformed or cannot be read.
 func (c *Conn) readError(k *call, length uint32) error {
 	b := make([]byte, length)
 	if _, err := io.ReadFull(c.r, b); err != nil {

@@ -191,7 +191,8 @@ func (h *handle) Flush(ctx context.Context, done func(error)) {
 	h.change(ctx, Op{Kind: "flush"}, done, func() {})
 }
 
-// change applies an op under the lock and answers it, now or when the hold ends.
+// change records op, calls apply under the disk's lock, and passes the result to done. If [Disk.Fail] has set an error,
+// that is the result, and apply is not called. While [Disk.Stall] is in effect, only the call of done is delayed.
 func (h *handle) change(ctx context.Context, op Op, done func(error), apply func()) {
 	h.mu.Lock()
 	if h.record {
