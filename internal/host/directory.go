@@ -179,8 +179,8 @@ func (d *Directory) EmitFailed(err error) {
 }
 
 // Ongoing reports whether a lifecycle event was emitted at this site, perhaps by an earlier host, and no later event
-// has ended it. The parameter with names the image, follower or site that the event is about. It reports false if the
-// LIFECYCLE stream cannot be read.
+// has ended it. The parameter with names the other party of the event, such as an image, a follower or a site. It
+// reports false if the LIFECYCLE stream cannot be read.
 func (d *Directory) Ongoing(ctx context.Context, with string, what events.Lifecycle) bool {
 	ongoing, err := eventlog.Ongoing(ctx, d.Service.Bus, events.LifecycleNoted{Directory: d.ID, What: what, With: with})
 	if err != nil && ctx.Err() == nil {

@@ -79,7 +79,7 @@ func (r *run) leaveOff() {
 
 // inspect reads the current guest record of a directory, before the directory is cloned. It returns a reason if the
 // directory has no guest to try, and otherwise "". If the record cannot be read, the guest is excluded from the further
-// steps and fails the drill.
+// steps and fails the drill, unless the drill is of an earlier moment.
 func (r *run) inspect(ctx context.Context, g *candidate) (exemption string) {
 	ctx, cancel := context.WithTimeout(ctx, r.Site.Timeout)
 	defer cancel()

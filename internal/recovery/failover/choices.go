@@ -34,7 +34,7 @@ func (m *Move) describeSides(t *task, o *Outcome) {
 		}
 	case t.rival != "": // two other sites are both primary
 		o.Compared = t.there.status.Split
-	// In all other cases, the report advises a fail-back, which either needs no choice or shows the sides itself.
+		// Unless the next case applies, the report advises a fail-back, which needs no choice or shows the sides itself.
 	case m.Back || m.usedHere: // a fail-back, or guests may use this site's side
 		o.Sides = own
 		o.Compared = cmp.Or(t.unshared, own)

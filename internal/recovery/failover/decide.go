@@ -324,7 +324,7 @@ func (g Goal) decidePrimary(p *pair) decision {
 	diverged := splitThere || (p.peer.client == nil && here.splitWith(p.peer.Site))
 
 	switch {
-	case replaced(here): // the other site was promoted over this one, which is always a conflict
+	case replaced(here): // another site was promoted over this one, which is always a conflict
 	case there.drill(), !there.primary() && !diverged:
 		return decision{step: Done}
 	case !g.Back && (!there.primary() || p.replacedThere()): // a fail-over is done once only this site takes writes
@@ -412,9 +412,9 @@ func writtenAfter(s *api.Split) api.Written {
 }
 
 // inDoubt returns the step for a directory if this site cannot tell whether guests wrote here after the other site's
-// promotion. If the timestamps put the last write before the promotion, this site may only have failed to read the
-// other site's clock. It will try that again, so the step is Unknown, which means to look again. Otherwise, the step is
-// Blocked.
+// promotion. If the last write is dated before the promotion, or its time is not known, this site may only have failed
+// to read the other site's clock. It will try that again, so the step is Unknown, which means to look again. Otherwise,
+// and if s describes no such promotion, the step is Blocked.
 func inDoubt(s *api.Split) Step {
 	if s != nil && s.PromotedOver != nil && s.PromotedOver.LastWrite < s.PromotedOver.At {
 		return Unknown

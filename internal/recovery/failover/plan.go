@@ -107,9 +107,9 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 // lookUntilKnown looks at the sites repeatedly until the next step of each directory is known. If a step is still
 // unknown after m.Timeout without progress, it becomes an obstacle.
 //
-// A real fail-over stops looking as soon as a demoted directory only needs its promotion, because its guests are
-// waiting. The run checks the other directories again before it demotes any of them. A dry run has no such later check,
-// so it also waits for replicas that show no sign of catching up (stalled).
+// If no directory is blocked, a real fail-over stops looking as soon as a demoted directory only needs its promotion,
+// because its guests are waiting. The run checks the other directories again before it demotes any of them. A dry run
+// has no such later check, so it also waits for replicas that show no sign of catching up (stalled).
 func (m *Move) lookUntilKnown(ctx context.Context) error {
 	// An obstacle is not certain until two looks in a row have seen it.
 	unknown := func(t *task) bool { return t.step == Unknown || (t.step == Blocked && !t.blocked()) }
@@ -209,7 +209,7 @@ func (t *task) danger(discard bool) string {
 	switch {
 	case discard && t.resyncs():
 		return t.discardDanger()
-	// Better is another site's copy that has more than the copy here.
+		// Better is the copy that the promotion would pass over: another site's primary, or a copy that has more than this one.
 	case t.step == Force && t.others.Better.IsPassive():
 		return admin.MoreAtText(t.others.Better.Site)
 	case t.step == Force && t.leavesPrimary():

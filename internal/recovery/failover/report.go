@@ -140,8 +140,9 @@ func (t *task) followed() bool {
 }
 
 // finish ends a move and returns its report. For the directories that have moved, it carries over settings such as
-// schedules, and has the former primary's site mirror new directories from now on. failure is the error with which the
-// move has ended early, or nil. It also runs after ctx has ended.
+// schedules. If the whole scope has moved without force, it also has the former primary's site follow the trees that
+// this site follows, where that site can. failure is the error with which the move has ended early, or nil. finish also
+// runs after ctx has ended.
 func (m *Move) finish(ctx context.Context, failure error) (Report, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), m.Timeout)
 	defer cancel()

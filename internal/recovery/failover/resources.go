@@ -81,7 +81,7 @@ func (g Goal) checkLogSpace(p *pair, d decision) decision {
 
 // needsCopy reports whether the move needs space at this site for a whole new copy of the directory. That is so for a
 // new replica, and for a resync, which keeps the old copy for its conflict images. A primary that is demoted here
-// (Yield) needs a resync only if it has writes of its own.
+// (Yield) needs that space only if it may have writes of its own.
 func (t *task) needsCopy() bool {
 	lost := givenUp(t.pair, Resync)
 	mayHaveOwnWrites := !lost.Known || lost.Entries > 0

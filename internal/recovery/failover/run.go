@@ -499,8 +499,8 @@ func unanswered(err error) bool {
 }
 
 // record notes the outcome of a directory's step. taken is false if the step's requests were not sent. A refusal counts
-// towards attemptsMax, after which the move gives the directory up. It returns true if the step has succeeded and
-// differs from the last successful step.
+// towards attemptsMax, after which the move gives the directory up, unless the step is Promote or a promotion is under
+// way here. It returns true if the step has succeeded and differs from the last successful step.
 func (t *task) record(taken bool, err error) (progress bool) {
 	t.err = err
 	refused := err != nil && !unanswered(err)

@@ -90,8 +90,8 @@ func (d *libvirtDriver) close() {
 }
 
 // options returns the options with which this hypervisor starts the plan's guests. A guest keeps its identity even if
-// its pool has another name at this site. That would be wrong for the guest of a cloned directory, but a plan does not
-// start such clones.
+// its pool has another name at this site. That would be wrong for a clone that still has its source's guest record, but
+// a plan does not start such a clone; see [survey.read].
 func (d *libvirtDriver) options(dryRun bool) guest.StartOptions {
 	o := guest.StartOptions{KeepIdentity: true, DryRun: dryRun, Replace: d.settings.Replace, Networks: map[string]definition.Network{}}
 	for from, to := range d.settings.Networks {

@@ -369,7 +369,7 @@ func (m *Move) syncAll(ctx context.Context) error {
 				continue
 			}
 			err := i.host.sync(ctx, g.source, i.Domain)
-			if i.host.here { // this site may not be primary until a fail-back has kept its history
+			if i.host.here { // this site may take no writes yet, if a fail-back is about to keep its history
 				err = fault.Ignore(fault.NotPrimary, err)
 			}
 			if err != nil {

@@ -94,7 +94,7 @@ func (m *Move) stopAt(ctx context.Context, g *member, i instance) error {
 		return err
 	}
 	at := location{g.source.site, name}
-	leftByEarlierMove := !i.Active && g.hasRunHere() // the guest has run here since, so this domain's state is outdated
+	leftByEarlierMove := !i.Active && g.hasRunHere() // the guest has run here since, so this domain has nothing to store
 	err = i.host.stop(ctx, at, guest.StopOptions{Timeout: m.Plan.StopTimeout, Abandon: m.Force || leftByEarlierMove})
 	if !errors.Is(err, guest.ErrStillRunning) || !m.Plan.PowerOff {
 		return err

@@ -85,7 +85,7 @@ func (g *member) activeHere() (instance, bool) {
 // isGuest reports whether the directory has a guest: a record, even one that cannot be read, or a running domain.
 func (g *member) isGuest() bool { return fault.CodeOf(g.err) != fault.NotFound || len(g.active()) > 0 }
 
-// hasRunHere reports whether the guest has been started at this site since its directory became primary here. A start
+// hasRunHere reports whether the guest's directory is primary here, and the guest has been started here. A start
 // writes the ID of this site's copy into the guest's record. A restore can also bring back a record with that ID, so
 // the result is false while a restore runs. Once the restore has completed, the directory needs no further restore
 // anyway.

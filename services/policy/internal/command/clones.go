@@ -17,9 +17,9 @@ import (
 )
 
 // cloneImage answers [api.CloneImage], which makes a new image from a snapshot, and creates the target directory if
-// that is missing. The caller repeats the request until the reply has the image. cloneImage keeps no record of its
-// progress: a repeated request finds the directory in the state, and finds the copy job or the finished image at the
-// directory's host.
+// that is missing. The reply does not wait for a copy, so it may lack the image; see [api.ClonedImage]. cloneImage
+// keeps no record of its progress: a repeated request finds the directory in the state, and finds the copy job or the
+// finished image at the directory's host.
 func (c *Commands) cloneImage(ctx context.Context, r api.CloneImageRequest) (api.ClonedImage, error) {
 	r, err := checkCloneImage(r)
 	if err != nil {
@@ -42,8 +42,8 @@ func (c *Commands) cloneImage(ctx context.Context, r api.CloneImageRequest) (api
 	case target.unbuilt:
 		err = c.checkBuild(ctx, r, target, created)
 	case created && target.ClonedFrom != nil:
-		// The new directory was built with the image in it. If its host does not answer, the reply has no image, and the
-		// client asks again, as if the directory were still being built.
+		// The new directory was built with the image in it. If its host does not answer, the reply has no image, as if the
+		// directory were still being built.
 		if image, err := api.ImageInfo.Call(ctx, c.host(target.Directory), api.ImageRequest{Image: r.To.Image}); err == nil {
 			cloned.Image = &image
 		}

@@ -230,8 +230,8 @@ func (a *Assignments) applyReleaseAck(f *events.ReleaseAcknowledged) {
 		a.recordRemoval(r)
 		return
 	case !isHost && !r.Demote && !r.Remove:
-		// The release only stopped a former owner that kept retrying after a failed acquire. That node never had the
-		// directory open, so its errors do not concern the seat.
+		// The release has stopped a former owner that kept retrying after a failed acquire. That node is no host, so its
+		// errors no longer concern the directory.
 		return
 	case code == "" && !f.Quiesced:
 		code = fault.Timeout

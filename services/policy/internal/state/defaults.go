@@ -199,7 +199,7 @@ func (s *State) shortageWarning() string {
 }
 
 // hasSingleMaster reports whether a directory has only one master although the site is a cluster. Such a directory
-// cannot fail over when its node is lost.
+// has no other master to take over when its node is lost.
 func (s *State) hasSingleMaster(d *Directory) bool {
 	for k := range s.Instances {
 		if s.Traits[k].FailureTimeout != 0 { // only the nodes of a cluster report a failure timeout
