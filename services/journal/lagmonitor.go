@@ -425,7 +425,8 @@ const (
 
 // decide returns what to do about a follower's lag, and a reason for the operator. An alarm is raised at half of a
 // limit, and cleared at a quarter of it. Beyond a limit, the follower is disconnected, so that the journal can be
-// trimmed. alarmed is set if the follower already has an active alarm.
+// trimmed, unless it still has a grace period or must never be disconnected. A follower whose entries are already
+// trimmed is disconnected in any case. alarmed is set if the follower already has an active alarm.
 func (l LagLimits) decide(c followerLag, alarmed bool) (lagAction, string) {
 	bytes, idle := c.bytes, c.idle
 	mayDisconnect := !c.inGrace && !c.neverDisconnect

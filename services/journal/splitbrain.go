@@ -311,7 +311,7 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 // isSplitBrain decides, at a primary, whether a peer's copy is in a split brain with it. r relates the history here to
 // the peer's, and primary says whether the peer is primary too. self and peer are the UUIDs of the two sites.
 //
-// It is a split brain if the peer is primary too, or has entries that are not in the history here. There are three
+// It is a split brain if the peer is primary too, or if its history has diverged from the one here. There are three
 // exceptions. The sites may only seem to be both primary, because one was demoted between the reads of the two
 // histories. A replica whose diverged part has only claims drops them by itself. A namesake has an unrelated history.
 func isSplitBrain(r lineage.Relation, primary bool, self, peer string) bool {

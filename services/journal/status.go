@@ -359,8 +359,9 @@ type replicaStats struct {
 	lacked        headSamples
 }
 
-// classify returns the state and the lag of the replica f, whose journal ends at head. v is what the primary has
-// observed about that replica. silence is how long a replica may be without contact before it counts as silent.
+// classify returns the state and the lag of the replica f. head is the end of the primary's journal, and v is what the
+// primary has observed about the replica. silence is how long a replica may be without contact before it counts as
+// silent.
 func (v replicaStats) classify(f events.PositionCommitted, head events.Mark, now time.Time, silence time.Duration) api.Replica {
 	r := api.Replica{State: api.ReplicaFollowing, NeverSeen: v.lastSeen.IsZero(), Copying: f.Copying, Quarantined: f.Quarantined}
 	var lag time.Duration

@@ -251,7 +251,8 @@ func (s *Session) Flush(ctx context.Context, done func(error)) {
 }
 
 // Close implements [nbd.Device]. When it returns, every change that was acknowledged to the session is durable. If the
-// session has written and the directory is mirrored synchronously, another site has also confirmed the changes.
+// session has written and the directory is mirrored synchronously, another site has also confirmed the changes, unless
+// flushes have stopped waiting for that site.
 func (s *Session) Close(ctx context.Context) error {
 	s.release(nbd.Disconnected(ctx)) // first: the client has gone, and its script's next command may need the image closed
 	if s.wrote.Load() {

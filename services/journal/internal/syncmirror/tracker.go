@@ -91,8 +91,8 @@ func (t *Tracker) update(f func(now time.Time) []pendingFlush) {
 }
 
 // Begin loads the directory's setting for synchronous mirroring for the first time, once the opening's claim is
-// applied. If that claim is a promotion that has replaced another site's primary, flushes do not wait until a replica
-// has caught up, because the site that would confirm them is gone.
+// applied. If that claim is a promotion that has replaced another site's primary, the site that would confirm flushes
+// is gone. Flushes then complete without a confirmation until a replica has caught up.
 func (t *Tracker) Begin() {
 	t.LoadSetting()
 	if t.cfg.Store.Tag().Note().Replaces {

@@ -184,7 +184,7 @@ func (s *Session) handleHead(head *events.HeadAdvanced, at time.Time) error {
 		s.confirmRequested.notify()
 	}
 	s.Copy.Applier.SetSourceHead(head.Safe)
-	if head.Pressed { // the source's journal is short of space, and a checkpoint here lets it trim
+	if head.Pressed { // the source asks for a checkpoint here, so that it can trim its journal
 		s.Copy.Applier.RequestCheckpoint()
 	}
 	if slices.Contains(head.Disconnected, s.Source.Follower) {

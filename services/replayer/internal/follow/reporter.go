@@ -107,7 +107,7 @@ func (r *Reporter) reportChanges(ctx context.Context, own *Copy, src *Source) er
 	}
 }
 
-// RemainsDisconnected reports whether the owner's journal has stopped waiting for this copy, and the copy has been
+// RemainsDisconnected reports whether the source's journal has stopped waiting for this copy, and the copy has been
 // neither emptied, synced nor promoted since.
 func (r *Reporter) RemainsDisconnected(own *Copy) bool {
 	if own.Store.Applied() == (events.Mark{}) {
@@ -121,7 +121,7 @@ func (r *Reporter) RemainsDisconnected(own *Copy) bool {
 	return r.disconnected.Load() || r.dir.Service.Disconnected(r.dir.ID, r.dir.Service.Followers.Self())
 }
 
-// announceReconnected records at this site that an empty copy is no longer disconnected, which means that the owner's
+// announceReconnected records at this site that an empty copy is no longer disconnected, which means that the source's
 // journal waits for it again. It must be called before the first sync begins, because once the copy has data, the old
 // record would make it count as disconnected again.
 func (r *Reporter) announceReconnected(ctx context.Context) error {

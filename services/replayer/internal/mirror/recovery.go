@@ -63,7 +63,7 @@ func ignoreCancel(ctx context.Context, err error) error {
 
 // outdated reports whether cause, the error from opening the copy, only means that this node has missed progress made
 // elsewhere in the site. Either another node has continued or recreated the site's journal, or this node has no copy
-// yet. Replacing the copy then loses no data. Only the first opening can fail in this way.
+// yet. Neither loses data. The result is always false once this follower has opened its copy.
 func (f *Follower) outdated(cause error) bool {
 	if f.everOpened() {
 		return false
@@ -137,9 +137,10 @@ func (f *Follower) withHint(err error) error {
 	return hints.Errorf("%w; `%s` rebuilds this copy", follow.BrokenError{Err: err}, hints.Resync(f.Dir.Name, at, f.Status.Primary.LastSite()))
 }
 
-// disconnect handles a copy for which the source no longer keeps the journal messages that it needs. It stops
-// following, and stores that state in the stream POSITIONS, so that it lasts across restarts until a resync. It then
-// blocks until ctx ends or an automatic resync has run. It returns an error if the copy is to be replaced.
+// disconnect handles a copy that cannot continue from the source's journal, because that journal no longer keeps the
+// messages that the copy needs, or has lost entries. It stops following, and stores that state in the stream POSITIONS,
+// so that it lasts across restarts until a resync. It then blocks until ctx ends or an automatic resync has run. It
+// returns an error if the copy is to be replaced.
 func (f *Follower) disconnect(ctx context.Context, own *follow.Copy, cause error) error {
 	f.Reporter.SetDisconnected()
 	// Store the state before showing it, so that a restart does not undo what an operator has seen.

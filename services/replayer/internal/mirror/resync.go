@@ -401,8 +401,8 @@ func (r *Resync) connect(ctx context.Context, staging *store.Store) (*Remote, er
 
 // mayStandInForPrimary reports whether src, which is not primary, may be the source of the resync.
 //
-// If the old copy has failed, the history of src must end with a demotion. So a failed copy can be rebuilt even while
-// no site is primary.
+// If the old copy has failed or is incomplete, the history of src must end with a demotion. So a failed copy can be
+// rebuilt even while no site is primary.
 //
 // If the old copy is intact, src must be in contact with a primary, and one of two things must hold. Either src has a
 // later state of the old copy's history. Or src has discarded that history for a primary that is not a peer of this

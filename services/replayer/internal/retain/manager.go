@@ -228,7 +228,7 @@ func (m *Manager) tick(ctx context.Context, id events.DirectoryID) time.Duration
 				return err
 			})
 		}
-		if err == nil { // only the newest readable vault is current, which keeps its last point from expiring
+		if err == nil { // only the newest readable vault can be current, which keeps the vault from expiring
 			t.Current = false
 		}
 		if expired || errors.Is(err, errNoPoints) {

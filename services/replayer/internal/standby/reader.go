@@ -81,8 +81,8 @@ func (r *reader) run(ctx context.Context) error {
 	return nil
 }
 
-// newestHead returns the owner's newest head, its report of how far the journal reaches. If the head says that the
-// journal is short of space, newestHead requests a checkpoint, once for each head, so that the journal can be trimmed.
+// newestHead returns the owner's newest head, its report of how far the journal reaches. If the head asks for a
+// checkpoint, so that the journal can be trimmed, newestHead requests one, once for each head.
 func (r *reader) newestHead() events.HeadAdvanced {
 	head, arrived := r.heads.newest()
 	if head.Pressed && !arrived.Equal(r.pressed) {
