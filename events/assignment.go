@@ -8,9 +8,9 @@ type SeatID struct {
 	Node      string // the standby's node; empty for the owner's seat
 }
 
-// Token returns the seat as one token of a subject: DIRECTORY for the owner's seat, DIRECTORY@NODE for a standby's. So
-// a wildcard permission covers standbys too, while a permission for one directory, such as a peer's, covers only the
-// owner.
+// Token returns the seat as one token of a NATS subject: DIRECTORY for the owner's seat, and DIRECTORY@NODE for a
+// standby's seat. Because both forms are one token, a permission with a wildcard in that place covers the standbys too.
+// A permission that names one directory, such as a peer's, covers only the owner.
 func (s SeatID) Token() string {
 	if s.Node == "" {
 		return string(s.Directory)
@@ -21,7 +21,8 @@ func (s SeatID) Token() string {
 // FenceSubject returns the subject on which policy fences the seat's former hosts.
 func (s SeatID) FenceSubject() string { return FenceSubject(DirectoryID(s.Token())) }
 
-// Seat returns the seat that the assignment is for.
+// Seat returns the seat that the assignment is for: the seat of the standby at a.Node if a.Copy is set, and otherwise
+// the owner's seat.
 func (a Assignment) Seat() SeatID {
 	if a.Copy {
 		return SeatID{a.Directory, a.Node}
@@ -29,7 +30,8 @@ func (a Assignment) Seat() SeatID {
 	return SeatID{Directory: a.Directory}
 }
 
-// Service returns the service that receives the request. The replayer hosts every standby, whatever its role.
+// Service returns the name of the service that is to host the assigned copy, and so receives the request. The replayer
+// hosts every standby (a.Copy is set), whatever the standby's role. For the owner's seat, the role decides.
 func (a Assignment) Service() string {
 	if a.Copy {
 		return ServiceReplayer

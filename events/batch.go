@@ -67,8 +67,8 @@ type Batch struct {
 // Position returns the position of the i-th entry.
 func (b *Batch) Position(i int) Position { return At(b.Tag, b.First+uint32(i)) }
 
-// Open reports whether the batch ends in the middle of a multi-part change. The remaining parts are in the next
-// message, unless the change was cut off (see [Part]).
+// Open reports whether the batch ends in the middle of a run, a change that has several entries. The remaining parts of
+// the run are in the next message, unless the run was cut off (see [Part]).
 func (b *Batch) Open() bool { return !b.Entries[len(b.Entries)-1].Part.Last() }
 
 // BatchBuilder encodes entries into a journal message.
@@ -78,7 +78,8 @@ type BatchBuilder struct {
 	bytes uint64
 }
 
-// NewBatchBuilder starts an empty batch in buf's storage, which may be nil.
+// NewBatchBuilder starts an empty batch, and reserves space for the header that [BatchBuilder.Seal] fills in. It reuses
+// the memory of buf, or allocates a buffer if buf is nil or too small for the header.
 func NewBatchBuilder(buf []byte) *BatchBuilder {
 	if cap(buf) < batchHeaderSize {
 		buf = make([]byte, 0, 64<<10)
@@ -110,10 +111,13 @@ func (b *BatchBuilder) Count() int { return int(b.count) }
 // Size returns the message's size so far, in bytes.
 func (b *BatchBuilder) Size() int { return len(b.buf) + chainSize }
 
-// Seal fills in the header and appends the chain. previous is the mark of the entry before the batch; safe and now are
-// stored in the header. It returns the message and the mark of its last entry. The builder must not be used again.
+// Seal completes the batch: it fills in the header, and appends the chain, which is also the message's checksum. It
+// returns the message and the mark of the message's last entry. The builder must not be used again.
+//
+// previous is the mark of the entry before the batch. safe is the position up to which the writer's journal is durable,
+// and now is the time of publication. The header stores both.
 func (b *BatchBuilder) Seal(tag Tag, previous Mark, safe Position, now Instant) ([]byte, Mark) {
-	first := uint32(1)
+	first := uint32(1) // the number of the batch's first entry; in a new tag, entry 0 is the claim
 	if previous.Position.Tag() == tag {
 		first = previous.Position.Entry() + 1
 	}
@@ -163,7 +167,8 @@ func DecodeSealed(msg []byte) (*Batch, error) {
 	return r.batch(chain)
 }
 
-// batch reads the fields that follow the kind of a batch.
+// batch decodes the rest of a journal message of entries, after the caller has read the message's version and kind.
+// chain is the chain after the last entry, which the caller has taken from the end of the message.
 func (r *reader) batch(chain Chain) (*Batch, error) {
 	b := &Batch{
 		Tag:    Tag(r.limited(1<<32-1, "the tag")),
@@ -181,7 +186,7 @@ func (r *reader) batch(chain Chain) (*Batch, error) {
 		b.End.Position = At(b.Tag, b.First+uint32(n)-1)
 		capacity := min(n, len(r.b)/entryBytesMin) // the remaining bytes cannot hold more
 		b.Entries = make([]Entry, 0, capacity)
-		arena := make([]Position, 0, capacity)
+		arena := make([]Position, 0, capacity) // one allocation for the versions that all entries expect
 		for range n {
 			b.Entries = append(b.Entries, r.entry(&arena))
 			if r.err != nil {
@@ -195,7 +200,9 @@ func (r *reader) batch(chain Chain) (*Batch, error) {
 	return b, nil
 }
 
-// finish returns the reader's error, or an error if unread bytes remain. The chain is not part of the reader's input.
+// finish ends the decoding of a message. It returns the first error of the reader, or an error if bytes remain after
+// the last field. The chain at the end of a journal message does not count, because it was cut off before the reader
+// was made.
 func (r *reader) finish() error {
 	if r.err == nil && len(r.b) != 0 {
 		r.fail("bytes follow the last field")
@@ -203,8 +210,9 @@ func (r *reader) finish() error {
 	return r.err
 }
 
-// openJournalMessage checks the version, kind and chain of a journal message. It returns a reader of the fields between
-// the kind and the chain.
+// openJournalMessage checks that a journal message has the supported format version, the expected kind and number of
+// fields, and a correct checksum. The checksum is the chain, which is the message's last field. openJournalMessage
+// returns that chain, and a reader of the fields between the kind and the chain.
 func openJournalMessage(msg []byte, kind string, fields int) (*reader, Chain, error) {
 	r, chain, err := parseJournalMessage(msg, kind, fields)
 	if err == nil && Chain(xxhash.Sum64(msg[:len(msg)-chainSize])) != chain {
@@ -213,7 +221,9 @@ func openJournalMessage(msg []byte, kind string, fields int) (*reader, Chain, er
 	return r, chain, err
 }
 
-// parseJournalMessage is openJournalMessage without the verification of the chain.
+// parseJournalMessage checks that a journal message has the supported format version, and the expected kind and number
+// of fields. It returns a reader of the fields between the kind and the last field, and the value of that last field,
+// the chain. It does not verify the chain against the content.
 func parseJournalMessage(msg []byte, kind string, fields int) (*reader, Chain, error) {
 	if len(msg) < chainSize {
 		return nil, 0, corrupt("it is too short")

@@ -41,7 +41,8 @@ type TagClaimed struct {
 	Mark            Mark // of the claim itself: position Tag.0, and the chain including the claim
 }
 
-// Encode returns the message and the claim's own mark.
+// Encode returns the claim as a journal message that is published at the time now, and the mark of the history after
+// the claim. That mark has the predecessor's counts of entries and bytes, because a claim adds to neither count.
 func (t TagClaimed) Encode(now Instant) ([]byte, Mark) {
 	mark := t.Predecessor
 	mark.Position = At(t.Tag, 0)
@@ -64,7 +65,8 @@ func (t TagClaimed) Encode(now Instant) ([]byte, Mark) {
 	return appendUint64(b, uint64(mark.Chain)), mark
 }
 
-// DecodeTagClaimed reads a claim. Errors are those of [DecodeBatch].
+// DecodeTagClaimed decodes a journal message that holds a claim. It returns [ErrCorrupt] for a malformed message or a
+// wrong checksum, and [ErrFormat] for a newer format.
 func DecodeTagClaimed(msg []byte) (*TagClaimed, error) {
 	r, chain, err := openJournalMessage(msg, tagKind, tagFields)
 	if err != nil {
@@ -121,21 +123,23 @@ func (b *Batch) Ends() Mark { return b.End }
 // Ends returns the mark of the claim.
 func (t *TagClaimed) Ends() Mark { return t.Mark }
 
-// Follows implements [JournalMessage].
+// Follows reports whether the batch directly continues a history that ends at m. The batch must begin with the next
+// entry of the same tag, and must agree with m on the chain and on the count of entries.
 func (b *Batch) Follows(m Mark) bool {
 	isNext := b.Tag == m.Position.Tag() && b.First == m.Position.Entry()+1
 	countsAgree := b.End.Entries == m.Entries+uint64(len(b.Entries))
 	return isNext && b.Before == m.Chain && countsAgree
 }
 
-// Follows implements [JournalMessage].
+// Follows reports whether the claim directly continues a history that ends at m. The claim must name m as its
+// predecessor, with the same counts of entries and bytes, and must claim a higher tag.
 func (t *TagClaimed) Follows(m Mark) bool {
 	countsAgree := t.Predecessor.Entries == m.Entries && t.Predecessor.Bytes == m.Bytes
 	return t.Predecessor.Same(m) && countsAgree && t.Tag > m.Position.Tag()
 }
 
-// DecodeJournal decodes any journal message. Errors are those of [DecodeBatch]. For an intact message of an unknown
-// kind it returns [ErrFormat].
+// DecodeJournal decodes any journal message, which is a batch or a claim. It returns [ErrCorrupt] for a malformed
+// message or a wrong checksum. It returns [ErrFormat] for a newer format, and for an intact message of an unknown kind.
 func DecodeJournal(msg []byte) (JournalMessage, error) {
 	r := &reader{b: msg}
 	fields := r.array()

@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// ClaimNote is what a claim records about the replacement of a primary. It is stored as a suffix of
-// [TagClaimed.Incarnation], which no release interprets, and every release preserves. Earlier releases would refuse a
-// new field, and would not treat a new reason as a promotion.
+// ClaimNote is what a claim records about the replacement of a primary. The note is stored as a suffix of
+// [TagClaimed.Incarnation], because every release preserves that text and earlier releases do not interpret it. Earlier
+// releases would refuse a claim with a new field, and would not treat a new [TagReason] as a promotion.
 type ClaimNote struct {
 	// Replaces is set on a forced promotion that replaces the primary of the predecessor's tag.
 	Replaces bool
@@ -24,7 +24,9 @@ type ClaimNote struct {
 	LastWrite Instant
 }
 
-// Note returns the claim's note, which is zero for most claims. It skips what it cannot read.
+// Note returns what the claim records about the replacement of a primary by a forced promotion. The note is stored as a
+// URL query at the end of t.Incarnation. Most claims have no note, and the result is then zero. A value that cannot be
+// parsed is skipped.
 func (t *TagClaimed) Note() ClaimNote {
 	_, query, found := strings.Cut(t.Incarnation, "?")
 	if !found {
@@ -51,7 +53,9 @@ func (t *TagClaimed) Process() string {
 	return incarnation
 }
 
-// SetNote replaces the claim's note. It must precede [TagClaimed.Encode], because the chain covers the note.
+// SetNote replaces the claim's note, which records the replacement of a primary by a forced promotion. It stores the
+// fields of n that are not zero as a URL query at the end of t.Incarnation. Call it before [TagClaimed.Encode], because
+// the note is part of the message from which the chain is computed.
 func (t *TagClaimed) SetNote(n ClaimNote) {
 	v := url.Values{}
 	numbers := map[string]int64{

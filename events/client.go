@@ -114,7 +114,9 @@ const (
 	noticeFields  = 14
 )
 
-// trailingFields returns the number of fields that follow those of the entry's kind.
+// trailingFields returns how many optional fields follow the fields of the entry's event on the wire. They come in
+// three groups: the entry's place in a run, the client's request, and a notice about clients. Fields are identified by
+// their place, so a group that is set needs all groups before it, even if those are zero.
 func (e *Entry) trailingFields() int {
 	switch {
 	case e.Notice != nil:
@@ -127,12 +129,15 @@ func (e *Entry) trailingFields() int {
 	return 0
 }
 
+// append encodes the request, and appends it to b. In place of q.Answered, the wire has its distance from q.Number.
 func (q Request) append(b []byte) []byte {
 	unanswered := q.Number - q.Answered
 	b = appendUints(b, uint64(q.Client), q.Number, unanswered)
 	return appendBool(b, q.Refused)
 }
 
+// request reads the fields of an entry that identify the client's request. In place of Answered, the wire has its
+// distance from Number.
 func (r *reader) request() Request {
 	q := Request{Client: ClientID(r.uint()), Number: r.uint()}
 	unanswered := r.limited(q.Number, "the count of unanswered requests")
@@ -141,6 +146,7 @@ func (r *reader) request() Request {
 	return q
 }
 
+// append encodes the notice as a msgpack array, and appends it to b. It truncates a text that is too long.
 func (n *Notice) append(b []byte) []byte {
 	b = appendArray(b, noticeFields)
 	b = appendString(b, string(n.What))
@@ -152,6 +158,8 @@ func (n *Notice) append(b []byte) []byte {
 	return appendUints(b, uint64(p.Window), uint64(p.KeepFor), uint64(p.KeepMost))
 }
 
+// notice reads the [Notice] of an entry: a change in what the directory stores about its clients. Malformed input sets
+// r.err.
 func (r *reader) notice() *Notice {
 	fields := r.array()
 	if fields < noticeFields {
@@ -185,8 +193,9 @@ func (r *reader) notice() *Notice {
 	return n
 }
 
-// About returns e, a change of data or an operation's intent, with each image ID replaced by the result of other. Kinds
-// of events that it does not handle are returned unchanged.
+// About returns the event e as it would be for other images: it replaces each image ID in e by other(ID). It handles
+// writes, discards and zeroing, the creation, resizing, removal and naming of images, and the creation of snapshots. It
+// returns any other event unchanged.
 func About(e Event, other func(ImageID) ImageID) Event {
 	switch e := e.(type) {
 	case Written:

@@ -12,8 +12,8 @@ type ClusterConfigured struct {
 	At        Instant `json:"at"`
 	// SoftMaster is the node that has an additional [SoftMaster] copy, or empty.
 	SoftMaster string `json:"soft_master,omitempty"`
-	// DefaultMasters is the directory's default (see [DirectoryCreated]), of which Masters is as many as the site has nodes
-	// for. It is zero once an operator has chosen Masters.
+	// DefaultMasters is the directory's default number of masters (see [DirectoryCreated]). Masters is lower while the
+	// site has too few nodes for that number. DefaultMasters is zero once an operator has chosen Masters.
 	DefaultMasters int `json:"default_masters,omitempty"`
 }
 

@@ -33,7 +33,8 @@ type DirectoryCreated struct {
 	// DefaultMasters is the pool's default at the time, or zero for one master. It takes effect by a [ClusterConfigured],
 	// which earlier releases understand too.
 	DefaultMasters int `json:"default_masters,omitempty"`
-	// MirrorDefaults are those of its trees at the time, or nil. Likewise, they take effect by a [DirectoryConfigured].
+	// MirrorDefaults are the defaults that were set at the time for the paths that contain the directory, or nil. They
+	// take effect through a [DirectoryConfigured].
 	MirrorDefaults *MirrorDefaults `json:"mirror_defaults,omitempty"`
 }
 

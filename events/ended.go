@@ -13,7 +13,8 @@ type DirectoryEnd struct {
 	Kept bool `json:"kept,omitempty"`
 }
 
-// DirectoryRenamed records that an ended replica has left its name to a new directory. Path is its [EndedPath].
+// DirectoryRenamed records that an ended replica, one whose primary has removed the directory, was renamed so that a
+// new directory can take its name. Path is the replica's new path; see [EndedPath].
 type DirectoryRenamed struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`
@@ -33,8 +34,9 @@ const endedDigits = 8
 
 func endedSuffix(id DirectoryID) string { return ".ended-" + string(id[:min(len(id), endedDigits)]) }
 
-// EndedPath returns the path to which an ended replica is renamed. Its streams keep their names, because [FirstPath]
-// undoes it.
+// EndedPath returns the path to which a replica is renamed after its primary has removed the directory: PATH.ended-ID,
+// with the first digits of the ID. The replica's streams keep their names, because those names are made from
+// [FirstPath], which removes the suffix again.
 func EndedPath(path string, id DirectoryID) string {
 	if _, err := CleanPath(path + endedSuffix(id)); err != nil { // its last element would be too long
 		path += "/"
@@ -42,7 +44,8 @@ func EndedPath(path string, id DirectoryID) string {
 	return path + endedSuffix(id)
 }
 
-// FirstPath returns the path that a directory had at its site before any [DirectoryRenamed].
+// FirstPath returns the path that a directory had at its site before it was renamed as an ended replica: it removes the
+// suffix that [EndedPath] has added. It returns the path of any other directory unchanged.
 func FirstPath(path string, id DirectoryID) string {
 	first, _, renamed := strings.Cut(path, endedSuffix(id))
 	if !renamed {

@@ -33,7 +33,8 @@ type Part struct {
 // Last reports whether the entry completes its change. It is true for the zero Part.
 func (p Part) Last() bool { return p.Index+1 >= p.Count }
 
-// Continues reports whether p is the part that follows before.
+// Continues reports whether p is the next part of the run after the part before. It is false for an entry that belongs
+// to no run.
 func (p Part) Continues(before Part) bool {
 	return p.Count != 0 && p.Count == before.Count && p.Index == before.Index+1
 }
@@ -105,8 +106,8 @@ const (
 // of one byte.
 const entryBytesMin = 4
 
-// fieldCount returns the number of fields of a kind, and whether the kind is known. A later format may append fields,
-// which are skipped.
+// fieldCount returns how many fields an event of the kind k has on the wire, and whether this release knows the kind. A
+// later release may append further fields, which the decoder skips.
 func fieldCount(k eventKind) (fields int, known bool) {
 	switch k {
 	case kindFlushed:
@@ -135,7 +136,8 @@ func fieldCount(k eventKind) (fields int, known bool) {
 	return 0, false
 }
 
-// AppendEntry appends the result of [EncodeEntry] to b.
+// AppendEntry encodes an entry, and appends it to b. The entry becomes one msgpack array: the event's kind, the entry's
+// version, the list of the versions that it expects, the event's fields, and then any optional fields.
 func AppendEntry(b []byte, e Entry) []byte {
 	k := e.Event.kind()
 	fields, _ := fieldCount(k)
@@ -148,6 +150,7 @@ func AppendEntry(b []byte, e Entry) []byte {
 		b = appendUint(b, uint64(v))
 	}
 	b = e.Event.append(b)
+	// The optional fields are the entry's place in a run, the client's request, and a notice, in that order.
 	if trailing > 0 {
 		b = appendUints(b, uint64(e.Part.Index), uint64(e.Part.Count))
 	}
@@ -160,7 +163,9 @@ func AppendEntry(b []byte, e Entry) []byte {
 	return b
 }
 
-// entry reads one entry. It appends the versions to arena, so that a batch needs one allocation for all of them.
+// entry reads one journal entry. After a failure, r.err is set and the result is incomplete. The versions that the
+// entry expects (Before) are appended to arena and refer to it, so that all entries of a batch can share one
+// allocation.
 func (r *reader) entry(arena *[]Position) Entry {
 	fields := r.array()
 	k := eventKind(r.limited(255, "an entry's kind"))
@@ -190,6 +195,7 @@ func (r *reader) entry(arena *[]Position) Entry {
 	}
 
 	e.Event = r.event(k)
+	// The optional fields are the entry's place in a run, the client's request, and a notice, in that order.
 	if rest >= partFields {
 		e.Part = r.part()
 		rest -= partFields
@@ -259,7 +265,8 @@ const (
 	RevisionNewest = RevisionParcels
 )
 
-// RevisionOf returns the revision that introduced a kind of event.
+// RevisionOf returns the revision of the journal's format that introduced the kind of the event e. It returns zero for
+// a kind that every release can read. Later revisions have added higher ranges of kinds, except for [ImageFilled].
 func RevisionOf(e Event) Revision {
 	switch k := e.kind(); {
 	case k == kindImageFilled:
@@ -272,7 +279,8 @@ func RevisionOf(e Event) Revision {
 	return 0
 }
 
-// RevisionOfFeature returns the revision that introduced a feature of images.
+// RevisionOfFeature returns the revision of the journal's format that introduced a feature of images. It returns zero
+// for a feature that needs no particular revision.
 func RevisionOfFeature(feature string) Revision {
 	switch feature {
 	case FeatureLocal:

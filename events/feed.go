@@ -23,16 +23,17 @@ type FeedFrame struct {
 	// Waited is set if flow control delayed the frame: with a larger window it would have been sent earlier.
 	Waited bool
 	Items  []byte // consecutive results of [FeedItem.Append]
-	// Shared is set by a source that shares its frames among the feeds by bytes. Up to release 0.5.0, sources send whole
-	// messages in turn.
+	// Shared is set by a source that divides the bytes of each frame among the directories that have data to send. Up
+	// to release 0.5.0, the directories of a source take turns at sending whole messages.
 	Shared bool
-	// Queued is how many feeds had more to send after this frame. Crowded is set if some of them wait for a reader, and so
-	// get no pieces. Both are sent only with Shared.
+	// Queued is how many feeds had more to send after this frame. Crowded is set if some of those feeds wait for their
+	// turn to read their journal at the source, and so have no data in the frames. Both are sent only with Shared.
 	Queued  uint32
 	Crowded bool
 }
 
-// Encode returns the message.
+// Encode returns the frame as a msgpack message. Queued and Crowded are encoded only if f.Shared is set. Shared has no
+// field on the wire: the receiver infers it from the presence of those two.
 func (f FeedFrame) Encode() []byte {
 	b := make([]byte, 0, len(f.Items)+40)
 	if f.Shared {
@@ -53,7 +54,8 @@ func (f FeedFrame) Encode() []byte {
 	return b
 }
 
-// DecodeFeedFrame reads what Encode writes; the result aliases msg.
+// DecodeFeedFrame decodes a message that [FeedFrame.Encode] has made. The frame's Items refer to the memory of msg. It
+// returns [ErrCorrupt] for a malformed message, and [ErrFormat] for another format version.
 func DecodeFeedFrame(msg []byte) (FeedFrame, error) {
 	r := &reader{b: msg}
 	fields := r.array()
@@ -123,7 +125,9 @@ func (i FeedItem) Append(b []byte) []byte {
 	return appendBin(b, i.Data)
 }
 
-// FeedItems decodes the items of a frame and calls f for each. The items alias b.
+// FeedItems decodes b, the uncompressed items of a feed's frame, and calls f for each item in order. An item is a piece
+// of a journal message, a journal's head, or the end of a feed. Its Data refers to the memory of b. FeedItems stops at
+// the first malformed item or the first error of f, and returns that error.
 func FeedItems(b []byte, f func(FeedItem) error) error {
 	r := &reader{b: b}
 	for len(r.b) > 0 {

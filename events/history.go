@@ -61,7 +61,8 @@ func (e ImageRestored) append(b []byte) []byte {
 	return appendUint(b, uint64(e.Parent))
 }
 
-// historyEvent reads an event about a directory's history. It returns nil for another kind.
+// historyEvent reads the fields of an event about a directory's retained history: its settings, its restore points, or
+// the restore of an image. It returns nil if k is the kind of no such event.
 func (r *reader) historyEvent(k eventKind) Event {
 	switch k {
 	case kindHistoryConfigured:
@@ -94,7 +95,9 @@ const historyStartsMax = 64
 // separated by spaces, so that it fits into a header and facts stay comparable.
 type HistoryStarts string
 
-// HistoryStartsOf returns the positions sorted and without duplicates. If there are too many, it keeps the newest.
+// HistoryStartsOf formats the history starts of some copies as one list, sorted and without duplicates. A copy's
+// history start is the position after which the copy can replay its own journal. If there are more than
+// historyStartsMax positions, only the newest are listed.
 func HistoryStartsOf(positions []Position) HistoryStarts {
 	positions = slices.Compact(slices.Sorted(slices.Values(positions)))
 	var words []string

@@ -11,7 +11,8 @@ const (
 	ServiceReplayer = "replayer"
 )
 
-// ServiceOf returns the service that hosts a directory in a role.
+// ServiceOf returns the service that hosts the owner's seat of a directory in a role: the journal service for a
+// primary, and the replayer for a replica.
 func ServiceOf(r Role) string {
 	if r == Master {
 		return ServiceJournal
@@ -171,7 +172,8 @@ func (f FailureTimeout) Duration() time.Duration {
 	return cmp.Or(time.Duration(f), FailureTimeoutDefault)
 }
 
-// Scale lengthens a wait that was chosen for the default timeout, in proportion to f. It never shortens it.
+// Scale adapts a wait that was chosen for the default failure timeout to the timeout f. If f is twice the default, the
+// wait doubles. Scale never shortens the wait, so an f of zero leaves it unchanged.
 func (f FailureTimeout) Scale(wait time.Duration) time.Duration {
 	factor := float64(f) / float64(FailureTimeoutDefault)
 	return max(wait, time.Duration(float64(wait)*factor))

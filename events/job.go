@@ -84,7 +84,8 @@ func JobStates() []JobState {
 // JobVerbs returns all verbs.
 func JobVerbs() []JobVerb { return []JobVerb{JobPivot, JobCancel, JobPause, JobResume, JobLimit} }
 
-// Takes reports whether a job in this state accepts a verb. docs/reference/jobs.md has the same table.
+// Takes reports whether a job in this state accepts a verb, which is a command such as pause or cancel. A job in a
+// state that is not listed accepts none. docs/reference/jobs.md has the same table.
 func (s JobState) Takes(verb JobVerb) bool {
 	verbs := map[JobState][]JobVerb{
 		JobIsCreated:    {JobCancel, JobPause, JobLimit},
@@ -206,7 +207,8 @@ func (e JobDecided) append(b []byte) []byte {
 
 func (e JobConcluded) append(b []byte) []byte { return appendUints(b, uint64(e.Job), e.Bytes) }
 
-// jobEvent reads an event about a job or about history. It returns nil for another kind.
+// jobEvent reads the fields of an event about a job, or about a directory's retained history. It returns nil if k is
+// the kind of no such event.
 func (r *reader) jobEvent(k eventKind) Event {
 	switch k {
 	case kindJobCreated:
@@ -286,7 +288,8 @@ func (*CopyJobsRecorded) Kind() string { return "copy_jobs_recorded" }
 // Subject implements [Fact].
 func (f *CopyJobsRecorded) Subject() string { return CopyJobsSubject(f.Directory) }
 
-// Running returns the job that has not ended, or nil.
+// Running returns the copy's job that has not ended, or nil if all have ended. Only the last job of the list can be
+// running.
 func (f *CopyJobsRecorded) Running() *CopyJob {
 	if n := len(f.Jobs); n > 0 && f.Jobs[n-1].Ending == "" {
 		return &f.Jobs[n-1]
@@ -300,7 +303,9 @@ func (f *CopyJobsRecorded) Listed(now Instant) []CopyJob {
 	return slices.DeleteFunc(slices.Clone(f.Jobs), expired)
 }
 
-// Begin adds a job, and drops the jobs that are no longer listed. No job may be running.
+// Begin records the start of a first sync, a resync or a verification of the copy. It drops the jobs that ended more
+// than [JobsKept] ago, and keeps at most the newest [CopyJobsMax] jobs. The caller must ensure that no other job is
+// running.
 func (f *CopyJobsRecorded) Begin(t JobType, now Instant) {
 	job := CopyJob{Number: 1, Type: t, Created: f.advance(now)}
 	if n := len(f.Jobs); n > 0 {
@@ -310,7 +315,8 @@ func (f *CopyJobsRecorded) Begin(t JobType, now Instant) {
 	f.Jobs = jobs[max(0, len(jobs)-CopyJobsMax):]
 }
 
-// End ends the running job. why is the error text, and may be empty.
+// End records how the running job has ended. The caller must ensure that a job is running. why is the text of the job's
+// error, or empty, and is truncated if it is long.
 func (f *CopyJobsRecorded) End(ending JobEnding, why string, now Instant) {
 	job := f.Running()
 	job.Ending = ending
@@ -318,8 +324,9 @@ func (f *CopyJobsRecorded) End(ending JobEnding, why string, now Instant) {
 	job.Error = strings.ToValidUTF8(why[:min(len(why), copyJobErrorMax)], "")
 }
 
-// advance returns the timestamp for a change. It increases even if the nodes' clocks disagree, because it is used to
-// decide whether the lifecycle event for a change has been published.
+// advance returns the timestamp for a change of the copy's jobs, and stores it in f.At. The timestamp is now, but
+// always later than that of the previous change, which a node with a faster clock may have made. The timestamps must
+// increase, because they are used to decide whether the lifecycle event for a change has been published already.
 func (f *CopyJobsRecorded) advance(now Instant) Instant {
 	f.At = max(now, f.At+1)
 	return f.At

@@ -162,7 +162,8 @@ func (l Lifecycle) EndedBy() (Lifecycle, bool) {
 	return end, lasts
 }
 
-// Ends returns the event that began the condition that l ends. It returns false if l ends none.
+// Ends returns the kind of event that begins the lasting condition which l ends. For example, it returns [Lagging] for
+// [CaughtUp]. The result is false if l ends no condition.
 func (l Lifecycle) Ends() (Lifecycle, bool) {
 	for begin, end := range lastingEvents() {
 		if end == l {
@@ -215,7 +216,8 @@ func (*LifecycleNoted) Kind() string { return "lifecycle_noted" }
 // lifecycleOfSite replaces the directory's id in the subject of an event of the site.
 const lifecycleOfSite = "site"
 
-// Subject implements [Fact]: tidemark.lifecycle.DIRECTORY.WHAT, with one more token if With is set.
+// Subject returns tidemark.lifecycle.DIRECTORY.WHAT, with "site" in place of DIRECTORY for an event of the whole site.
+// If the event concerns another party (With), such as a follower or an image, that party's name is a further token.
 func (f *LifecycleNoted) Subject() string {
 	scope := lifecycleOfSite
 	if f.Directory != "" {

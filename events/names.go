@@ -46,8 +46,9 @@ func CheckName(s string) error {
 	return nil
 }
 
-// DeriveName returns name followed by ending, as the name of a derived object. If that is too long, it truncates name
-// and inserts a digest of it.
+// DeriveName returns name followed by ending, as the name of something that is derived from the named thing. If the
+// result would be too long for a name, DeriveName truncates name at a character boundary, and inserts a hash of the
+// whole name before ending. The hash keeps long names apart that differ only in the truncated part.
 func DeriveName(name, ending string) string {
 	if len(name)+len(ending) <= nameBytesMax {
 		return name + ending

@@ -42,7 +42,9 @@ type ObjectPart struct {
 	Good, Bad, Expected []byte
 }
 
-// Encode returns the message; it ends with a checksum like every journal message.
+// Encode returns the part of an object as a msgpack message, which ends with a checksum like a journal message.
+// Releases have added fields to the end of this message, and Encode writes the shortest form that holds the part's
+// content.
 func (p ObjectPart) Encode() []byte {
 	const otherBytes = 128 // for the numbers, the headers and the checksum
 	payload := len(p.Data) + len(p.Blocks) + len(p.Hidden) + len(p.Same) + len(p.Good) + len(p.Bad) + len(p.Expected)
@@ -75,7 +77,9 @@ func (p ObjectPart) Encode() []byte {
 	return appendUint64(b, xxhash.Sum64(b))
 }
 
-// fields returns how many fields the message has.
+// fields returns how many fields the encoded part has. The message has four wire forms, each of which adds fields to
+// the one before: the second adds Layer and Hidden, the third adds Same, and the fourth adds Good, Bad and Expected.
+// fields chooses the shortest form that holds what is set. A part without a layer always has the first form.
 func (p *ObjectPart) fields() int {
 	switch {
 	case p.Layer == 0:
@@ -88,8 +92,9 @@ func (p *ObjectPart) fields() int {
 	return secondObjectPartFields
 }
 
-// DecodeObjectPart reads what Encode writes; the result aliases msg. Errors are those
-// of [DecodeBatch].
+// DecodeObjectPart decodes a message that [ObjectPart.Encode] has made. It accepts all four wire forms, each of which
+// adds fields to the one before, and leaves the missing fields zero. The result refers to the memory of msg. It returns
+// [ErrCorrupt] for a malformed message or a wrong checksum, and [ErrFormat] for a newer format.
 func DecodeObjectPart(msg []byte) (*ObjectPart, error) {
 	fields := objectPartFields
 	peek := reader{b: msg}

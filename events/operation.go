@@ -353,8 +353,11 @@ func (r *reader) intent() Event {
 	return e
 }
 
-// intentFields reads the fields of an event that can be an intent, which are on the wire in the order of its struct. It
-// returns nil for another kind. Each family of events has its own range of kinds.
+// intentFields reads the fields of an event of the kind k that can be the intent of an operation. The fields are on the
+// wire in the order of the event's struct. It returns nil if k is the kind of no such event.
+//
+// The kinds are numbered in ranges: images come first, then snapshots, then jobs and history, then schedules. So a
+// comparison with the first kind of a range selects the reader for that range.
 func (r *reader) intentFields(k eventKind) Event {
 	if k == kindSnapshotsFrozen {
 		return SnapshotsFrozen{list(r, r.snapshot)}
@@ -398,7 +401,8 @@ func (r *reader) intentFields(k eventKind) Event {
 	}
 }
 
-// snapshotEvent is intentFields for an event about snapshots.
+// snapshotEvent reads the fields of an event about snapshots, which are on the wire in the order of the event's struct.
+// It returns nil if k is the kind of no such event.
 func (r *reader) snapshotEvent(k eventKind) Event {
 	switch k {
 	case kindSnapshotsCreated:

@@ -48,9 +48,14 @@ type DirectoryMeasured struct {
 // MeasureEvery is the shortest interval between two measurements that differ only in size or rate.
 const MeasureEvery = 10 * time.Minute
 
-// Worth reports whether f is worth publishing after last, the previous published measurement or nil. That is so if
-// Complete, Unheard, `Aside` or History has changed, or if [MeasureEvery] has passed and the size or rate has doubled
-// or halved. Smaller fluctuations are not published, so that they move no directory.
+// Worth reports whether the measurement f of a copy is worth publishing. last is the measurement that was published
+// last, or nil if there is none. A change of the copy's state is always worth it: whether the copy is complete, whether
+// its host has contact with the primary (Unheard), its number of quarantined images (`Aside`), or which directory it
+// follows (History).
+//
+// A change of the size or of the write rate counts only if [MeasureEvery] has passed, and the value has more than
+// doubled or halved. Policy balances the nodes by these values, and small fluctuations should not make it move a
+// directory.
 func (f *DirectoryMeasured) Worth(last *DirectoryMeasured) bool {
 	if last == nil {
 		return true
@@ -61,7 +66,7 @@ func (f *DirectoryMeasured) Worth(last *DirectoryMeasured) bool {
 	if f.At.Sub(last.At).Abs() < MeasureEvery {
 		return false
 	}
-	const leastBytes, leastRate = 64 << 20, 64 << 10
+	const leastBytes, leastRate = 64 << 20, 64 << 10 // smaller sizes and rates count as these values
 	return differsTwofold(f.Bytes, last.Bytes, leastBytes) || differsTwofold(f.Rate, last.Rate, leastRate)
 }
 

@@ -117,8 +117,9 @@ type PeerAdded struct {
 	Bandwidth uint64 `json:"bandwidth,omitempty"`
 }
 
-// PairingKeys says how two sites log in at each other. A site's pairing key is one that it uses at a single peer, so
-// that no other peer can pass on a challenge for it. Releases up to 0.3.0 ignore these fields, and use the site keys.
+// PairingKeys says how two sites log in at each other. A site's pairing key is a key that the site uses at a single
+// peer. With one key for all peers, a peer could pass another peer's login challenge on to the site, and log in there
+// with the site's answer. Releases up to 0.3.0 ignore these fields, and use the site keys.
 type PairingKeys struct {
 	// PairingKey is the public half of the peer's pairing key, which this site admits.
 	PairingKey string `json:"pairing_key,omitempty"`
@@ -140,8 +141,9 @@ func (f PeerAdded) There(name DirectoryName) DirectoryName {
 // FollowsOwnSite reports whether the pool holds copies of another pool of its site.
 func (f PeerAdded) FollowsOwnSite() bool { return f.SameSite && f.Direction == ReceiveOnly }
 
-// CopyPeer returns the UUID and the name under which a pool follows another pool of its own site. Under the site's own
-// UUID and name, a journal would mistake the copy for its owner's.
+// CopyPeer returns the UUID and the site name under which a pool follows another pool of the same site. uuid and site
+// are the site's real UUID and name, and pool is the pool that follows. That pool needs an identity of its own: under
+// the site's real identity, the followed journal would mistake the follower for the copy of the journal's owner.
 func CopyPeer(uuid, site, pool string) (peer, name string) {
 	return fmt.Sprintf("%016x", xxhash.Sum64String(uuid+"/"+pool)), site + ":" + pool
 }

@@ -82,8 +82,9 @@ const (
 // (1,048,575 openings).
 var ErrTagsExhausted = errors.New("the directory has no tags left")
 
-// Next returns the tag that a site claims after t: the next generation, with the
-// site's own number. site is at most [MaxSiteNumber].
+// Next returns the tag that a site claims after t. A tag's high bits count generations, and its low bits hold the
+// number of the site that claimed it. So the result has the next generation and the number site, which must be at most
+// [MaxSiteNumber]. After the last generation, Next returns [ErrTagsExhausted].
 func (t Tag) Next(site uint16) (Tag, error) {
 	generation := uint32(t)>>siteBits + 1
 	if generation > maxGeneration {

@@ -3,7 +3,8 @@ package events
 // Policy makes the facts below for the snapshot of a stream, and only policy folds them. Each states the result of a
 // long run of facts that the snapshot leaves out. It follows the facts that the snapshot keeps, and overrides them.
 
-// DirectoryRestated is the part of a directory's state that does not follow from its newest fact of each kind.
+// DirectoryRestated carries, in a snapshot of DIRECTORIES, the part of a directory's state that cannot be rebuilt from
+// the directory's newest fact of each kind.
 type DirectoryRestated struct {
 	Directory DirectoryID  `json:"directory"`
 	Pool      string       `json:"pool"`
@@ -52,14 +53,15 @@ type FloorRaised struct {
 	Tag   Tag    `json:"tag"`
 }
 
-// AssignmentsRestated is the result of a directory's answered requests.
+// AssignmentsRestated carries, in a snapshot of NOTIFICATIONS, the state that results from all answered requests to
+// acquire or release a directory.
 type AssignmentsRestated struct {
 	Directory    DirectoryID `json:"directory"`
 	Tag          Tag         `json:"tag,omitempty"` // the highest that a master has acknowledged
 	Owned        bool        `json:"owned,omitempty"`
 	EverAcquired bool        `json:"ever_acquired,omitempty"`
 	Removed      bool        `json:"removed,omitempty"` // the owner's copy and the journal are deleted
-	// Copies ranks the nodes that have files of the directory.
+	// Copies has a rank for each node that has acquired the directory, and has not deleted its copy since.
 	Copies         map[string]uint64          `json:"copies,omitempty"`
 	Owner          OccupancyRecord            `json:"owner"`
 	Others         map[string]OccupancyRecord `json:"others,omitempty"` // the standbys' seats, by node
@@ -71,7 +73,7 @@ type AssignmentsRestated struct {
 	ClonedFrom *Source `json:"cloned_from,omitempty"`
 }
 
-// OccupancyRecord is the result of a seat's answered requests.
+// OccupancyRecord is the state that results from the answered requests to acquire or release one seat.
 type OccupancyRecord struct {
 	Hosts    []HostRecord   `json:"hosts,omitempty"`
 	Failure  *FailureRecord `json:"failure,omitempty"`

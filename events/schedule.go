@@ -45,7 +45,8 @@ type BackupSettings struct {
 	ContinuousKeepSeconds uint32 `json:"continuous_keep_seconds,omitempty"`
 }
 
-// Revision returns the revision that a copy must read to keep these settings.
+// Revision returns the revision of the journal's format that a copy must support in order to store these settings.
+// Continuous backups were added in a later revision than schedules.
 func (s ScheduleSettings) Revision() Revision {
 	if s.Backup.ContinuousSeconds != 0 {
 		return RevisionContinuous
@@ -92,8 +93,9 @@ func (e ScheduleRan) Snapshots() SnapshotsCreated {
 	return SnapshotsCreated{Name: e.Name, Group: true, First: e.First, Images: e.Images}
 }
 
-// EffectOf returns the [SnapshotsCreated] of a [ScheduleRan], and any other event unchanged. It is for code that follows
-// images and snapshots, and need not know of schedules.
+// EffectOf returns an event's effect on images and snapshots. For the run of a schedule ([ScheduleRan]), that is the
+// creation of the run's snapshots ([SnapshotsCreated]). Any other event is returned unchanged. So code that tracks
+// images and snapshots need not know of schedules.
 func EffectOf(e Event) Event {
 	if ran, ok := e.(ScheduleRan); ok {
 		return ran.Snapshots()
@@ -108,6 +110,8 @@ func (ScheduleRan) kind() eventKind     { return kindScheduleRan }
 // scheduleSettingsFields is how many fields of [ScheduleSettings] every entry has. Later ones follow as far as they are set.
 const scheduleSettingsFields = 16
 
+// append encodes the fields of the event, and appends them to b. The schedule's settings form an array of their own, to
+// which later releases can add settings.
 func (e ScheduleSet) append(b []byte) []byte {
 	s := e.Settings
 	// Optional settings that are zero are omitted from the end.
@@ -168,7 +172,8 @@ func (r *reader) scheduleEvent(k eventKind) Event {
 	}
 }
 
-// scheduleSettings reads the array of a schedule's settings. Optional ones that it lacks stay zero.
+// scheduleSettings reads the array of a schedule's settings. The first scheduleSettingsFields settings are mandatory.
+// Three optional settings of backups may follow, and stay zero if the array ends before them.
 func (r *reader) scheduleSettings() ScheduleSettings {
 	fields := r.array()
 	if r.err == nil && fields < scheduleSettingsFields {

@@ -78,8 +78,12 @@ type SequencedFact struct {
 	Fact     Fact
 }
 
-// Expand yields the facts of a [StreamSnapshot], or else the fact itself. That suffices for a reader if snapshots leave
-// out its facts only where a newer fact replaces them.
+// Expand yields each fact inside a [StreamSnapshot] with its sequence number. For any other fact, it yields only seq
+// and that fact.
+//
+// A reader of a control stream normally has to discard its state at a snapshot. It may instead apply the expanded facts
+// on top of its state, provided that snapshots omit a fact that matters to this reader only where a newer fact
+// overwrites it.
 func Expand(seq uint64, fact Fact) iter.Seq2[uint64, Fact] {
 	return func(yield func(uint64, Fact) bool) {
 		snapshot, ok := fact.(*StreamSnapshot)
@@ -104,7 +108,9 @@ func (c MessageChain) Extend(data []byte) MessageChain { return sha256.Sum256(ap
 // partBytes is the size at which a part is closed: a quarter of what a NATS server accepts by default.
 const partBytes = 256 << 10
 
-// SplitSnapshot returns the messages of a snapshot that follow its beginning.
+// SplitSnapshot divides the facts of a control stream's snapshot into parts that each fit into a message. It returns
+// the parts, and the message that ends the snapshot, which counts the parts and the facts. begun is the sequence number
+// of the message that began the snapshot.
 func SplitSnapshot(stream string, begun uint64, facts []KeptFact) ([]*StreamSnapshotPart, *StreamSnapshotEnded) {
 	var parts []*StreamSnapshotPart
 	end := &StreamSnapshotEnded{Stream: stream, Begun: begun, Facts: uint64(len(facts))}
@@ -124,8 +130,10 @@ func SplitSnapshot(stream string, begun uint64, facts []KeptFact) ([]*StreamSnap
 	return parts, end
 }
 
-// JoinSnapshot returns the facts of the snapshot that end completes. parts are in stream order, and may include those
-// of other snapshots. It returns [ErrCorrupt] if one is missing.
+// JoinSnapshot collects the facts of a control stream's snapshot from the messages that hold its parts. end is the last
+// message of that snapshot. parts must be in the order of the stream. Parts of other snapshots are ignored: they differ
+// in Begun, the sequence number of a snapshot's first message. JoinSnapshot returns [ErrCorrupt] if a part or a fact is
+// missing.
 func JoinSnapshot(end *StreamSnapshotEnded, parts []*StreamSnapshotPart) ([]KeptFact, error) {
 	var facts []KeptFact
 	found := 0
@@ -141,8 +149,9 @@ func JoinSnapshot(end *StreamSnapshotEnded, parts []*StreamSnapshotPart) ([]Kept
 	return facts, nil
 }
 
-// SnapshotSubject returns a subject of a compacted stream that belongs to its snapshots. No name gives the token
-// "=snapshot"; see [Token].
+// SnapshotSubject returns the subject on which a message of a control stream's snapshot is published. what is the
+// subject's last token, such as "begun" or "part". The subject cannot clash with that of an ordinary fact, because
+// [Token] never turns a name into "=snapshot".
 func SnapshotSubject(stream, what string) string {
 	var subjects string
 	switch stream {

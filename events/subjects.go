@@ -85,8 +85,8 @@ func JournalStream(name DirectoryName, id DirectoryID) string {
 	return journalPrefix + directoryInStream(name, id)
 }
 
-// directoryInStream returns the part of a stream's name that identifies a directory: POOL_PATH_ID. It uses the
-// [FirstPath], so that a renamed directory keeps its streams.
+// directoryInStream returns the part of a stream's name that identifies a directory: POOL_PATH_ID. PATH is the path
+// that the directory had before any rename ([FirstPath]), so that a renamed directory keeps its streams.
 func directoryInStream(name DirectoryName, id DirectoryID) string {
 	path := strings.TrimPrefix(FirstPath(name.Path, id), "/")
 	path = strings.ReplaceAll(path, "/", "_")

@@ -16,8 +16,9 @@ func (*PositionsSwept) Subject() string { return "tidemark.position.=swept.holde
 // seatPrefix matches the start of the subjects of POSITIONS that have a [SeatID.Token].
 var seatPrefix = regexp.MustCompile(`^tidemark\.position\.([0-9a-f]{16})(@[^.]+)?\.`)
 
-// DirectoryOfRecord returns the directory that a subject of POSITIONS belongs to, or "" if it belongs to none. filter
-// matches the subject, and the other records of the same seat.
+// DirectoryOfRecord returns the directory that a subject of the stream POSITIONS is about. It also returns a wildcard
+// filter that matches this subject and all other subjects of the same seat. Both results are empty if the subject is
+// about no directory, like that of a node's lease.
 func DirectoryOfRecord(subject string) (id DirectoryID, filter string) {
 	if match := seatPrefix.FindStringSubmatch(subject); match != nil {
 		return DirectoryID(match[1]), match[0] + ">"

@@ -43,7 +43,7 @@ func appendUint64(b []byte, v uint64) []byte {
 	return binary.BigEndian.AppendUint64(append(b, mpUint64), v)
 }
 
-// appendUint writes the shortest form.
+// appendUint appends v to b in the shortest form that msgpack has for it.
 func appendUint(b []byte, v uint64) []byte {
 	switch {
 	case v < 1<<7:
@@ -122,6 +122,7 @@ func (r *reader) bigEndian(n uint64) uint64 {
 	return v
 }
 
+// uint reads an unsigned msgpack integer of any width. After an error it returns zero.
 func (r *reader) uint() uint64 {
 	c := r.byte()
 	switch {
@@ -136,7 +137,8 @@ func (r *reader) uint() uint64 {
 	return 0
 }
 
-// limited reads a number that must not exceed limit.
+// limited reads an unsigned number. If the number exceeds limit, limited marks the message as corrupt and returns zero.
+// what names the number in the error.
 func (r *reader) limited(limit uint64, what string) uint64 {
 	v := r.uint()
 	if v > limit {
@@ -146,8 +148,8 @@ func (r *reader) limited(limit uint64, what string) uint64 {
 	return v
 }
 
-// array reads the header of an array. Every element takes at least one byte, so a count above the remaining bytes is
-// invalid.
+// array reads the header of a msgpack array, and returns the number of elements, or zero after an error. Every element
+// takes at least one byte, so a number that exceeds the remaining bytes marks the message as corrupt.
 func (r *reader) array() int {
 	c := r.byte()
 	var n uint64
@@ -171,6 +173,7 @@ func (r *reader) array() int {
 	return int(n)
 }
 
+// string reads a msgpack string. After an error it returns "".
 func (r *reader) string() string {
 	c := r.byte()
 	switch {
@@ -214,7 +217,8 @@ func (r *reader) bin() []byte {
 	return nil
 }
 
-// skip skips one value of any type that checkBounds accepts.
+// skip skips the next msgpack value, with all values that are nested in it. A malformed value marks the message as
+// corrupt.
 func (r *reader) skip() {
 	rest, err := skipValue(r.b, 0)
 	if err != nil {
@@ -239,7 +243,8 @@ func appendList[N ~uint32 | ~uint64](b []byte, all []N) []byte {
 	return b
 }
 
-// list reads an array of at most [ObjectsPerEntryMax] values.
+// list reads a msgpack array, and calls one to read each element. An array of more than [ObjectsPerEntryMax] elements
+// marks the message as corrupt.
 func list[T any](r *reader, one func() T) []T {
 	n := r.array()
 	if n > ObjectsPerEntryMax {
@@ -288,7 +293,9 @@ type shape struct {
 	refused     bool
 }
 
-// shapeOf returns the shape of the value that begins with a type byte. The comments have msgpack's names of the types.
+// shapeOf tells from the type byte c of a msgpack value how to find the value's end. The value's length is either known
+// from c (fixed), or stored in the next lengthBytes bytes. If values is zero, the length counts bytes. Otherwise it
+// counts elements, each of which consists of that many nested values. The comments give msgpack's names of the types.
 func shapeOf(c byte) shape {
 	switch {
 	case c < 0x80, c >= 0xe0, c == 0xc0, c == 0xc2, c == 0xc3: // fixints, nil, false, true
@@ -317,7 +324,9 @@ func shapeOf(c byte) shape {
 	return shape{refused: true} // the extension types, and the unused 0xc1
 }
 
-// skipValue returns the bytes after the first value of b.
+// skipValue returns the bytes of b that follow its first msgpack value, including all values that are nested in that
+// one. depth is how deeply the value is itself nested. skipValue returns [ErrCorrupt] if the value is truncated, nests
+// too deeply, or has an extension type.
 func skipValue(b []byte, depth int) ([]byte, error) {
 	if len(b) == 0 {
 		return nil, corrupt("it ends too early")
