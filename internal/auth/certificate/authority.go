@@ -49,8 +49,9 @@ type Authority struct {
 	certificate *x509.Certificate
 }
 
-// NewAuthority returns the authority that belongs to a secret. Its certificate is the first of known, in PEM, that is
-// for its key and has not expired. If there is none it gets a new one.
+// NewAuthority returns a site's certificate authority, whose key it derives from a secret that all nodes of the site
+// share. known are existing certificates, in PEM. The authority reuses the first of them that is for the derived key
+// and has not expired. If none qualifies, NewAuthority makes a new self-signed certificate.
 func NewAuthority(secret []byte, now time.Time, known ...string) (*Authority, error) {
 	// Nodes of all versions must agree on these words, and on the subject below.
 	seed, err := hkdf.Key(sha256.New, secret, []byte("tidemark site"), "certificate authority", ed25519.SeedSize)
@@ -112,6 +113,8 @@ func encode(c *x509.Certificate) string {
 	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw}))
 }
 
+// parseAuthority parses the certificate of a site's authority. The text must hold exactly one certificate in PEM, which
+// must be that of a certificate authority. In the errors, "its" refers to the site.
 func parseAuthority(text string) (*x509.Certificate, error) {
 	if len(text) > authorityBytesMax {
 		return nil, errors.New("its authority is too long")
@@ -127,8 +130,9 @@ func parseAuthority(text string) (*x509.Certificate, error) {
 	return c, nil
 }
 
-// IsForeign reports whether a text in PEM begins with something that no site has made, such as an operator's own
-// certificate.
+// IsForeign reports whether the first PEM block of a text is something that Tidemark has not made, such as a key or an
+// operator's own certificate. Callers use it to avoid overwriting or removing such a file. It reports false for a text
+// without a PEM block, and for a certificate that cannot be parsed.
 func IsForeign(text string) bool {
 	block, _ := pem.Decode([]byte(text))
 	if block == nil {
@@ -156,8 +160,9 @@ func Only(authority string) (*tls.Config, error) {
 	return &tls.Config{RootCAs: trusted, MinVersion: tls.VersionTLS12}, nil
 }
 
-// Beside returns a client's TLS configuration that trusts the [AuthorityFile] in the folder of a user's key. It returns
-// nil if there is no such file.
+// Beside returns a client's TLS configuration that trusts only the site's own certificate authority. It reads the
+// authority from the [AuthorityFile] in the same folder as keyFile, a user's key. If there is no such file, it returns
+// nil and no error.
 func Beside(keyFile string) (*tls.Config, error) {
 	trusted, err := Authorities(filepath.Join(filepath.Dir(keyFile), AuthorityFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -186,7 +191,8 @@ func (c *Certificate) Reissue(a *Authority, now time.Time) error {
 	return c.issue(&issuer{a, c.current.Load().issuer.hosts}, now)
 }
 
-// issue makes a new key and a leaf for it, and uses them from now on.
+// issue generates a new key, and has the site's authority sign a server certificate (a leaf) for that key and for the
+// hosts that by lists. The listener presents the new certificate from now on.
 func (c *Certificate) issue(by *issuer, now time.Time) error {
 	public, private, err := ed25519.GenerateKey(nil)
 	if err != nil {
@@ -223,7 +229,10 @@ func (c *Certificate) issue(by *issuer, now time.Time) error {
 	return nil
 }
 
-// refresh renews a certificate of [Issue] if that is due or the clock was set back, and reloads any other.
+// refresh brings a listener's certificate up to date, and reports whether the certificate has changed. A certificate
+// from files is read again. A certificate that the site's own authority has issued is replaced once it is leafInterval
+// old, unless it already lasts as long as the authority. It is also replaced if it is not valid yet, which means that
+// the clock was set back.
 func (c *Certificate) refresh(now time.Time) (changed bool, err error) {
 	current := c.current.Load()
 	if current.issuer == nil {
@@ -240,8 +249,10 @@ func (c *Certificate) refresh(now time.Time) (changed bool, err error) {
 	return err == nil, err
 }
 
-// Anchor returns a certificate in PEM and a server name with which a client verifies this listener, at whichever
-// address it reaches it: the site's authority, or else the listener's own certificate.
+// Anchor returns what a client needs to verify this listener, at whichever address the client reaches it. trusted is
+// the certificate to trust, in PEM: the site's authority if that has issued the listener's certificate, and otherwise
+// the listener's certificate itself. serverName is a name or an address for which the listener's certificate is valid,
+// or empty if it lists none.
 func (c *Certificate) Anchor() (trusted, serverName string) {
 	current := c.current.Load()
 	leaf := current.config.Certificates[0].Leaf

@@ -148,7 +148,8 @@ const renewalNotice = 30 * 24 * time.Hour
 // validity.
 func (v Validity) Due() time.Time { return v.Until.Add(-min(renewalNotice, v.Until.Sub(v.From)/3)) }
 
-// Problem returns what is wrong with the certificate at a time, or "". refused is set if clients reject it.
+// Problem describes what is wrong at the time at with a certificate of this validity, or returns "" if nothing is
+// wrong. refused is true if clients reject the certificate, and false if it only needs to be renewed soon.
 func (v Validity) Problem(at time.Time) (what string, refused bool) {
 	switch {
 	case !at.Before(v.Until):
@@ -195,8 +196,9 @@ func Watch(ctx context.Context, log *slog.Logger, all []*Certificate) error {
 	}
 }
 
-// check reloads the files and logs the certificate's problems. The files may be read while they are being replaced, so
-// a failed reload is logged only if the next check fails too.
+// check reloads or renews one certificate, and logs a message if the certificate is invalid or expires soon. It repeats
+// the same message at most once per warnInterval. A reload can fail merely because the files are just being replaced,
+// so a failure is logged only at the second consecutive check that fails.
 func (r *reloader) check(now time.Time) {
 	changed, err := r.refresh(now)
 	switch {

@@ -33,7 +33,9 @@ func ConnectionFor(name, directory string) string { return name + connectionFor 
 // anyPart is the key in [User.Parts] of the grant for a directory that has no part of its own.
 const anyPart = ""
 
-// Of returns the grant for a connection of the user, by the connection's name.
+// Of returns the permissions for one NATS connection of the user, given the connection's name. Normally they are the
+// user's whole grant. But a peer has a narrower grant for each directory (u.Parts), which applies to a connection whose
+// name ends in " for POOL/PATH". For a directory that is not listed there, the fallback under the key anyPart applies.
 func (u User) Of(connection string) Grant {
 	i := strings.LastIndex(connection, connectionFor)
 	if i < 0 || u.Parts == nil {
@@ -61,7 +63,9 @@ func (g Grant) User(key string) User {
 	return User{Grant: g, Key: key}
 }
 
-// Join returns the union of grants. A subject that one denies and another allows is allowed.
+// Join returns the union of some grants, under a new name. A subject that one grant denies stays denied, unless another
+// grant allows exactly that subject. Subjects are compared as text, so a wildcard does not lift the denial of a subject
+// that it matches.
 func Join(name string, grants ...Grant) Grant {
 	all := Grant{Name: name}
 	for _, g := range grants {
@@ -108,7 +112,8 @@ func Configuration(users ...User) string {
 	return b.String()
 }
 
-// comment replaces control characters, so that a name cannot break out of its comment.
+// comment makes a user's name safe for a comment in a NATS server's configuration. It replaces control characters,
+// because a line break in the name would end the comment.
 func comment(name string) string {
 	return strings.Map(func(r rune) rune {
 		if r < ' ' || r == 0x7f {
@@ -118,7 +123,7 @@ func comment(name string) string {
 	}, name)
 }
 
-// list writes subjects as a list of quoted strings, one to a line.
+// list formats subjects as a list in a NATS server's configuration: quoted strings in brackets, one to a line.
 func list(subjects []string) string {
 	if len(subjects) == 0 {
 		return "[]"

@@ -60,8 +60,11 @@ type Invited struct {
 	names, keys map[string]bool
 }
 
-// Evolve applies one fact. After a repair of the stream any fact may be missing, so a revocation needs no invitation,
-// and an invitation replaces an earlier one of its name.
+// Evolve applies one fact to the set of invited keys, which operators have admitted to the site. It ignores an
+// invitation with an invalid name or key, and the invitation of a key that was used before.
+//
+// After a repair of the stream, any earlier fact may be missing. So a revocation counts even if its invitation is
+// unknown, and an invitation replaces an earlier invitation of the same name.
 func (v *Invited) Evolve(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.KeyInvited:
@@ -75,7 +78,8 @@ func (v *Invited) Evolve(fact events.Fact) {
 	}
 }
 
-// use records that a name and a key have been used.
+// use records that a name and a key have appeared in an invitation or a revocation. Such a key is never admitted again,
+// and such a name is never generated again.
 func (v *Invited) use(name, key string) {
 	if v.admitted == nil {
 		v.admitted = map[string]events.KeyInvited{}
@@ -100,7 +104,8 @@ func Describe(f events.KeyInvited) api.AccessKey {
 	return api.AccessKey{Name: f.Name, Role: f.Role, Key: f.Key, Since: f.At}
 }
 
-// users returns a user for each admitted key. A key in a role of a later release has none.
+// users returns a NATS user for each invited key that is not revoked, by public key. It skips a key whose role only a
+// later release knows.
 func (v *Invited) users(site string) map[string]User {
 	all := map[string]User{}
 	for _, f := range v.admitted {
@@ -131,7 +136,8 @@ func CheckInvitation(role, name string) error {
 	return CheckKeyName(cmp.Or(name, role))
 }
 
-// Invite returns the fact that admits a key, or why it cannot be admitted.
+// Invite checks a request to admit a key to the site, and returns the fact that records the invitation. It does not
+// change v. If the request has no name for the key, Invite generates one from the role.
 func (v *Invited) Invite(r api.InviteRequest, at events.Instant) (*events.KeyInvited, error) {
 	if err := CheckInvitation(r.Role, r.Name); err != nil {
 		return nil, err
@@ -154,7 +160,8 @@ func (v *Invited) Invite(r api.InviteRequest, at events.Instant) (*events.KeyInv
 	return &events.KeyInvited{Name: cmp.Or(r.Name, v.nextName(r.Role)), Role: r.Role, Key: r.Key, At: at}, nil
 }
 
-// nextName returns the first name ROLE-N that no key has had, so that a repeated revocation never hits a new key.
+// nextName returns the first name of the form ROLE-N that no key has ever had. It does not reuse the name of a revoked
+// key, because a repeated command to revoke that name would then revoke the new key.
 func (v *Invited) nextName(role string) string {
 	for n := 1; ; n++ {
 		if name := role + "-" + strconv.Itoa(n); !v.names[name] {
@@ -163,7 +170,9 @@ func (v *Invited) nextName(role string) string {
 	}
 }
 
-// Revocable returns the invitation that a request revokes, or why there is none.
+// Revocable checks a request to revoke an invited key, and returns the fact that invited the key. It does not change v.
+// It returns an error if no admitted key has the name, or if the request was sent with the very key that it would
+// revoke.
 func (v *Invited) Revocable(r api.RevokeRequest) (events.KeyInvited, error) {
 	f, admitted := v.admitted[r.Name]
 	switch err := CheckKeyName(r.Name); {

@@ -39,7 +39,8 @@ type poolUsers struct {
 	former   map[string]formerPeer
 }
 
-// newPoolUsers returns an empty pool that inherits the former peers of its predecessor, if there was one.
+// newPoolUsers returns the users of a pool without peers or tokens. before is the previous state of a pool of the same
+// name, or nil. The result keeps its former peers, which may still log in to find out that they were removed.
 func newPoolUsers(before *poolUsers) *poolUsers {
 	p := &poolUsers{tokens: map[string]tokenUser{}, peers: map[string]events.PeerAdded{}, former: map[string]formerPeer{}}
 	if before != nil {
@@ -54,7 +55,9 @@ type formerPeer struct {
 	until events.Instant
 }
 
-// loginKeys returns the valid keys with which a peer may log in: both while it switches to its pairing key.
+// loginKeys returns the public keys with which a peer may log in at this site, without empty or malformed ones. A peer
+// has a site key (Key), and may have a pairing key, which it uses only at this site. Both are accepted until the peer
+// has switched to its pairing key (PairingKeyOnly).
 func loginKeys(peer events.PeerAdded) []string {
 	all := []string{peer.PairingKey}
 	if !peer.PairingKeyOnly {
@@ -63,8 +66,9 @@ func loginKeys(peer events.PeerAdded) []string {
 	return slices.DeleteFunc(all, func(key string) bool { return !nkeys.IsValidPublicUserKey(key) })
 }
 
-// formerKeys returns the keys with which a former peer may log in. If it still shares another pool, they are those of
-// that pool, which may have changed since the removal.
+// formerKeys returns the public keys with which a site that was removed as a pool's peer may still log in. If the site
+// is still a peer of other pools, the result is its current keys in those pools, because its keys may have changed
+// since the removal. Otherwise the result is the keys that it had at the removal.
 func (u *PeerUsers) formerKeys(f formerPeer) (all []string) {
 	for _, p := range u.pools {
 		if peer, ok := p.peers[f.was.Peer]; ok && peer.Key == f.was.Key {
@@ -77,6 +81,7 @@ func (u *PeerUsers) formerKeys(f formerPeer) (all []string) {
 	return all
 }
 
+// tokenUser is the NATS user of a bootstrap token, with which another site connects in order to become a peer.
 type tokenUser struct {
 	key     string
 	expires events.Instant
@@ -90,7 +95,8 @@ func NewPeerUsers(site string) *PeerUsers {
 	return &PeerUsers{site: site, pools: map[string]*poolUsers{}, directories: map[events.DirectoryID]events.DirectoryName{}}
 }
 
-// Evolve applies one fact. A fact that is inconsistent, or names no valid key, changes nothing.
+// Evolve applies one fact of the streams POOLS and DIRECTORIES to the state from which the NATS users of peers, tokens
+// and invited keys are computed. A fact that contradicts the state, or that names no valid key, admits no user.
 func (u *PeerUsers) Evolve(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.PoolCreated:
@@ -107,7 +113,7 @@ func (u *PeerUsers) Evolve(fact events.Fact) {
 			u.pools[f.Pool].removed = true
 		}
 	case *events.DirectoryCreated:
-		if f.ClonedFrom.DrillPlan() == "" { // no peer may copy the clone of a plan's drill
+		if f.ClonedFrom.DrillPlan() == "" { // no peer may copy a clone that was made to rehearse a recovery plan
 			u.directories[f.Directory] = events.DirectoryName{Pool: f.Pool, Path: f.Path}
 		}
 	case *events.DirectoryTracked:
@@ -126,7 +132,8 @@ func (u *PeerUsers) Evolve(fact events.Fact) {
 	}
 }
 
-// restore replaces the part of the fold that comes from a snapshot's stream by the snapshot's facts.
+// restore applies a snapshot of the stream POOLS or DIRECTORIES. It discards the state that came from that stream, and
+// rebuilds it from the snapshot's facts. The state from the other stream stays.
 func (u *PeerUsers) restore(snapshot *events.StreamSnapshot) {
 	empty := NewPeerUsers(u.site)
 	if snapshot.Stream == events.StreamPools {
@@ -140,7 +147,8 @@ func (u *PeerUsers) restore(snapshot *events.StreamSnapshot) {
 	}
 }
 
-// evolvePeers applies a fact about a pool's mirroring, tokens or peers. In a removed pool only former peers still change.
+// evolvePeers applies a fact about a pool's mirroring, bootstrap tokens or peers. It ignores facts about an unknown
+// pool. For a removed pool, it applies only the fact that a former peer has been told of its removal.
 func (u *PeerUsers) evolvePeers(fact events.Fact) {
 	change := func(pool string, f func(*poolUsers)) {
 		if p := u.pools[pool]; p != nil && !p.removed {
@@ -165,7 +173,8 @@ func (u *PeerUsers) evolvePeers(fact events.Fact) {
 	}
 }
 
-// addPeer adds a peer, and makes it the bearer of its token unless that has one.
+// addPeer adds a peer to the pool, or updates the peer. If the peer has joined with a bootstrap token that was still
+// unused, addPeer records that this peer has used the token, and when.
 func (p *poolUsers) addPeer(f *events.PeerAdded) {
 	p.peers[f.Peer] = *f
 	delete(p.former, f.Peer)
@@ -176,8 +185,12 @@ func (p *poolUsers) addPeer(f *events.PeerAdded) {
 	}
 }
 
-// removePeer removes a peer and voids the tokens that it has used. If the peer still has to find out about the removal,
-// it becomes a former peer.
+// removePeer removes a peer from the pool, and invalidates the bootstrap tokens with which the peer has joined.
+//
+// In two cases the site becomes a former peer, which may still log in, but only to ask about the peering or to end it.
+// If the peer itself has ended the peering, it keeps that access briefly, to receive the reply. If the peer only
+// received from this site, this site cannot connect to it to report the removal, so it keeps the access for
+// formerPeerRetention.
 func (p *poolUsers) removePeer(f *events.PeerRemoved) {
 	switch was := p.peers[f.Peer]; {
 	case !nkeys.IsValidPublicUserKey(was.Key): // it could not log in
@@ -195,7 +208,8 @@ func (p *poolUsers) removePeer(f *events.PeerRemoved) {
 	}
 }
 
-// removalReported shortens a former peer's access to the time needed to deliver the reply that reports its removal.
+// removalReported handles the fact that a former peer has been told of its removal from the pool. The former peer could
+// still log in so that it would find out. Its access now ends after joinGrace, which leaves time to deliver the reply.
 func (p *poolUsers) removalReported(f *events.PeerRemovalTold) {
 	if former, ok := p.former[f.Peer]; ok {
 		former.until = min(former.until, f.At+events.Instant(joinGrace))
@@ -203,7 +217,9 @@ func (p *poolUsers) removalReported(f *events.PeerRemovalTold) {
 	}
 }
 
-// until returns when the token's user expires, or zero if the token is void or has no valid key.
+// until returns the time until which a bootstrap token's key may log in. An unused token works until it expires. After
+// a site has joined with it, the token works for at most joinGrace more, so that the reply to the join can arrive. The
+// result is zero if that site was removed as a peer again (void), or if the token has no valid key.
 func (t tokenUser) until() events.Instant {
 	switch {
 	case t.void || !nkeys.IsValidPublicUserKey(t.key):
@@ -221,7 +237,10 @@ type keyGrants struct {
 	parts  map[string]Grant
 }
 
-// user joins the grants into one user. A former peer may subscribe only to its hello inbox.
+// user joins all grants that were collected for one key into a NATS user. g.hellos allow only the hello request, from
+// which a site learns whether it is still a peer, and the request to end the peering. g.grants has everything else. So
+// a key without g.grants is that of a former peer, which may subscribe only to the replies to its hello requests. A
+// current peer also gets g.parts, the narrower grants for connections that serve one directory.
 func (g *keyGrants) user(key string) User {
 	all := slices.Concat(g.grants, g.hellos)
 	slices.SortFunc(all, func(a, b Grant) int { return cmp.Compare(a.Name, b.Name) })
@@ -235,14 +254,17 @@ func (g *keyGrants) user(key string) User {
 	u := joined.User(key)
 	u.Parts = g.parts
 	if u.Parts != nil {
-		// A connection for a directory without a part of its own may also send the hellos.
+		// The grant under anyPart applies to a connection for an unlisted directory. It also allows the hello requests.
 		other := u.Parts[anyPart]
 		u.Parts[anyPart] = Join(other.Name, append(slices.Clone(g.hellos), other)...)
 	}
 	return u
 }
 
-// Users returns the users admitted at a time, sorted by key. next is when that set changes by expiry, or zero.
+// Users returns the NATS users that the site admits at the time now besides its built-in users, sorted by key. They are
+// the invited keys, the peers that may follow this site, the holders of valid bootstrap tokens, and the former peers
+// that may still ask whether they are peers. next is the earliest time at which a token or a former peer's access
+// expires, so that the result changes. It is zero if nothing expires.
 func (u *PeerUsers) Users(now events.Instant) (users []User, next events.Instant) {
 	byKey := map[string]*keyGrants{}
 	of := func(key string) *keyGrants {
@@ -264,7 +286,7 @@ func (u *PeerUsers) Users(now events.Instant) (users []User, next events.Instant
 
 	for name, p := range u.pools {
 		for _, peer := range p.peers {
-			if peer.Direction == events.ReceiveOnly {
+			if peer.Direction == events.ReceiveOnly { // this site follows the peer, which needs no access here
 				continue
 			}
 			for _, key := range loginKeys(peer) {
@@ -300,7 +322,9 @@ func (u *PeerUsers) Users(now events.Instant) (users []User, next events.Instant
 	return slices.SortedFunc(maps.Values(all), func(a, b User) int { return cmp.Compare(a.Key, b.Key) }), next
 }
 
-// List returns the invited keys, and the peers and the tokens that are open at a time, with or without a key.
+// List returns everything that has been given access to the site, for display: the invited keys, the peers of each
+// pool, and the bootstrap tokens that are unused and unexpired at the time now. It also lists the peers and tokens that
+// have no key.
 func (u *PeerUsers) List(now events.Instant) []api.Principal {
 	var all []api.Principal
 	for _, k := range u.invited.List() {
@@ -321,7 +345,10 @@ func (u *PeerUsers) List(now events.Instant) []api.Principal {
 	return all
 }
 
-// addParts adds a peer's grant for each single directory of a pool to parts, which may be nil, and returns the map.
+// addParts adds to parts one grant for each directory of a pool, under the directory's name, for the peer that logs in
+// with key. Such a grant applies to a connection that the peer opens for that directory alone. addParts also extends
+// the fallback grant for unlisted directories (anyPart) by the pool's queries. parts may be nil, so addParts returns
+// the map.
 func (u *PeerUsers) addParts(parts map[string]Grant, key, pool string, p *poolUsers) map[string]Grant {
 	if parts == nil {
 		parts = map[string]Grant{}
@@ -346,8 +373,9 @@ func (u *PeerUsers) poolGrant(pool string, p *poolUsers) Grant {
 	return u.directoriesGrant(pool, p, directories)
 }
 
-// directoriesGrant returns the grant of a pool's peers for the given directories. While the pool is not mirrored, peers
-// may only send queries, whose replies report that.
+// directoriesGrant returns the grant of a pool's peers for the given directories. While the pool's mirroring is
+// disabled, peers may not copy or follow anything. They may still send queries, so that the replies can tell them that
+// mirroring is disabled.
 func (u *PeerUsers) directoriesGrant(pool string, p *poolUsers, directories []Directory) Grant {
 	if !p.mirrored {
 		return peerQueries(pool, directories)

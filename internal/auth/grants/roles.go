@@ -40,8 +40,9 @@ func Service(site, service string) Grant {
 	return Grant{Name: service}
 }
 
-// process returns the grant of every process of a site. It may create the site's streams but not alter them, read or
-// create the site's identity, and request a sync of the streams.
+// process returns the NATS permissions that every service of a site has. A service may create the streams that every
+// site has, but this grant does not let it alter them. It may also read or record the site's identity in POOLS, request
+// that the streams are synced to disk, and reply to any user.
 func process() Grant {
 	return Grant{
 		Publish: slices.Concat(
@@ -58,7 +59,9 @@ func process() Grant {
 	}
 }
 
-// hosting returns the grant of a service that hosts directories.
+// hosting returns the NATS permissions of a service that hosts directories: the journal service or the replayer. A host
+// must create, read and trim journals. A wildcard cannot select journals by the prefix of their names, so the grant
+// allows these operations on every stream, and then denies what a host must not do to the site's own streams.
 func hosting(site, service string) Grant {
 	closed := []string{events.StreamNotifications, events.StreamDeliveries} // a host may not read these
 	return Grant{
@@ -80,7 +83,7 @@ func hosting(site, service string) Grant {
 		DenyPublish: slices.Concat(
 			each(alterSubjects, siteStreams()...),
 			each(readBeyondInfo, closed...),
-			// A host reads only the newest message of an event, to check whether it was emitted.
+			// A host may not consume LIFECYCLE. It only fetches the newest event of a kind, to check whether it was published.
 			followSubjects(events.StreamLifecycle),
 			// A host never publishes a fence.
 			[]string{events.FenceSubject("*")},
@@ -95,36 +98,40 @@ func hosting(site, service string) Grant {
 	}
 }
 
-// cloning returns the grant that the journal service needs to open a clone for the first time, to copy a snapshot of
-// another directory, and to send parcels.
+// cloning returns the further permissions that the journal service needs to open a cloned directory for the first time,
+// to copy a snapshot from another directory, and to send parcels.
 func cloning() Grant {
 	return Grant{Publish: []string{
 		api.PastClone.Subject(), api.ContentMap.Subject(), api.ContentRead.Subject(), api.HostSubject("*", api.ParcelRequests),
 	}}
 }
 
-// copying returns the grant that a replayer needs to follow a pool of its own site, or to maintain a standby.
+// copying returns the further permissions that a replayer needs to follow a directory within its own site: as a
+// standby, or as a replica in another pool of the site.
 func copying() Grant {
 	g := Grant{Subscribe: []string{events.HeadsSubject}}
 	g.Publish = append(g.Publish, api.SharedList.Subject())                                             // to learn that the original was removed
-	g.Publish = append(g.Publish, api.ClientAttach.Subject(), api.HostSubject("*", api.ClientConn+"*")) // a soft master
+	g.Publish = append(g.Publish, api.ClientAttach.Subject(), api.HostSubject("*", api.ClientConn+"*")) // for a soft master's writes
 	for _, request := range copyRequests() {
 		g.Publish = append(g.Publish, api.HostSubject("*", request))
 	}
 	return g
 }
 
-// capping returns the grant that replayers need to share a peer's cap.
+// capping returns the permissions with which a site's replayers tell each other how much they receive from a peer, so
+// that they can share the peer's bandwidth cap.
 func capping() Grant {
 	return Grant{Publish: []string{events.BandwidthSubject}, Subscribe: []string{events.BandwidthSubject}}
 }
 
-// readBeyondInfo is [readSubjects] without the stream's info, which every process needs to check that the stream exists.
+// readBeyondInfo returns the subjects that let a user read a stream, except for the request for the stream's info. It
+// is for lists of denied subjects: every process needs the info, to check that the stream exists.
 func readBeyondInfo(stream string) []string {
 	return slices.DeleteFunc(readSubjects(stream), func(s string) bool { return s == jsAPI+"STREAM.INFO."+stream })
 }
 
-// policy returns what the policy service needs besides the grant of every process.
+// policy returns the NATS permissions that the policy service needs in addition to those of every service. Policy reads
+// and compacts the control streams, records its decisions in them, fences hosts, queries hosts, and serves commands.
 func policy() Grant {
 	return Grant{
 		Publish: slices.Concat(
@@ -149,7 +156,9 @@ func policy() Grant {
 	}
 }
 
-// notifier returns what the notifier needs besides the grant of every process.
+// notifier returns the NATS permissions that the notifier needs in addition to those of every service. The notifier
+// reads the site's own streams, records which instances run, delivers policy's requests to the hosts, and publishes
+// lifecycle events.
 func notifier() Grant {
 	return Grant{
 		Publish: slices.Concat(
@@ -192,8 +201,9 @@ func Operator(string) Grant {
 	}
 }
 
-// Monitor returns the grant for read-only requests to the services. It includes no JetStream request, because the reply
-// could be directed to a journal, whose writer would then stop.
+// Monitor returns the NATS permissions of a monitor, which may send read-only requests to the services, and listen to
+// heads, heartbeats and lifecycle events. A monitor may send no request to JetStream. The sender of a request chooses
+// the reply subject, so it could have the server's reply stored in a journal, and the journal's writer would then stop.
 func Monitor(string) Grant {
 	return Grant{
 		Name:      "monitor",
@@ -221,15 +231,18 @@ func Gateway(string) Grant {
 	}
 }
 
-// Driver returns the grant of a volume driver: that of a gateway, and the requests that package volume and an import
-// send. It reads no stream, and changes no pool, peer, key or role.
+// Driver returns the NATS permissions of a volume driver. A driver may do all that a gateway may, and may send the
+// requests that package volume and the import of an image need. It reads no stream, and changes no pool, peer, key or
+// role.
 func Driver(site string) Grant {
 	volumes := Grant{Publish: append(requestsOf(api.Driver), api.ReportSubjects(events.ServiceJournal))} // reports tell the free space
 	return Join(RoleDriver, Gateway(site), volumes, Grant{Publish: []string{api.HostSubject("*", api.ParcelData)}})
 }
 
-// Drill returns the grant for the drills of recovery plans: that of a monitor, and the requests that their services
-// confine to a drill's clones and results. It connects to no owner: the guests use their host's gateway.
+// Drill returns the NATS permissions for a key that runs drills, the rehearsals of recovery plans. The key may do all
+// that a monitor may. It may also send some further requests, whose effect the services confine to a drill's clones and
+// results. It may not connect to a directory's owner, because the drill's guests reach their disks through their host's
+// gateway.
 func Drill(site string) Grant {
 	return Join(RoleDrill, Monitor(site), Grant{Publish: requestsOf(api.Drill)})
 }
@@ -240,11 +253,13 @@ type Directory struct {
 	Name events.DirectoryName
 }
 
-// Peer returns the grant of a site that shares a pool. It may look up the pool's directories, copy them, follow their
-// journals and receive their heads. A peer of several pools has the grants of all of them; see [Join].
+// Peer returns the NATS permissions of another site that shares a pool. The peer may look up the pool's directories. It
+// may copy the given directories, follow their journals and receive their heads. A peer of several pools has the grants
+// of all those pools; see [Join].
 //
-// It publishes into no stream, and reports its position to the directory's host. So whatever it has the server deliver
-// to a subject of its choice, as a reply or to a consumer, was written by a service of this site for another purpose.
+// The peer may publish into no stream: it reports its position to the directory's host instead. It can still have the
+// server deliver a reply, or a consumer's messages, to a subject of its choice. But it cannot choose the content of
+// those messages, because a service of this site wrote them for another purpose.
 func Peer(_, pool string, directories ...Directory) Grant {
 	g := peerQueries(pool, directories)
 	for _, d := range directories {
@@ -259,8 +274,8 @@ func Peer(_, pool string, directories ...Directory) Grant {
 	return g
 }
 
-// peerQueries returns the grant for the queries that a peer sends before it copies anything. Their replies explain a
-// refusal.
+// peerQueries returns the permissions for the queries that a peer sends about a pool and the given directories before
+// it copies anything. If this site does not let the peer copy a directory, the replies to these queries say why.
 func peerQueries(pool string, directories []Directory) Grant {
 	g := Grant{Name: "peer of pool " + pool, Publish: []string{api.SharedResolve.At(pool).Subject(), api.SharedList.At(pool).Subject()}}
 	for _, d := range directories {
@@ -272,14 +287,16 @@ func peerQueries(pool string, directories []Directory) Grant {
 	return g
 }
 
-// hello returns the grant for the messages between sites that share a pool, or once did. Each request proves its
-// sender; see package peers.
+// hello returns the permissions for two requests from a site that is or was a peer of a pool. With the hello request,
+// the site reports its current address, and learns whether it is still a peer. With the other request, it ends the
+// peering. Each request carries a proof of its sender; see package peers.
 func hello(pool string) Grant {
 	return Grant{Name: "peer of pool " + pool, Publish: []string{api.SharedHello.At(pool).Subject(), api.SharedLeave.At(pool).Subject()}}
 }
 
-// copyRequests returns the requests about a directory that its followers send, besides the queries. The list is
-// minimal, because each connection of a peer carries its whole grant.
+// copyRequests returns the requests that a follower sends to a directory's host in order to report its position, and to
+// sync and verify its copy. The queries of [peerQueries] are not included. The list is kept short, because a peer's
+// grant repeats it for each directory, and each connection of the peer carries its whole grant.
 func copyRequests() []api.Declaration {
 	return []api.Declaration{api.PositionReport, api.PositionLast, api.SyncRequests, api.VerifyRequests}
 }

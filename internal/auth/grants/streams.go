@@ -40,10 +40,16 @@ func inspectSubjects(stream string) []string {
 	}
 }
 
-// restrictedRead lets an untrusted user have a stream pushed to its inbox, and answer flow control. It may neither pull
-// nor acknowledge. The server answers both with empty messages, to any reply subject that the user names, and an empty
-// message at the right subject deletes a stream. All replies to the requests granted here are JSON. A push delivery
-// goes only to a subject with a subscriber to exactly that subject, which no command of the server has.
+// restrictedRead returns the subjects that let an untrusted user read a stream. The user may inspect the stream, have
+// its messages pushed to an inbox, and answer flow control.
+//
+// The user may neither pull nor acknowledge messages. The server can answer both with an empty message, at any reply
+// subject that the user names. If the user named the subject of the command that deletes a stream, that empty message
+// would delete the stream.
+//
+// The requests that are granted here are safe, because all their replies are JSON and never empty. Pushed messages are
+// safe too: the server pushes only to a subject that has a subscriber without wildcards, and no command of the server
+// has such a subscriber.
 func restrictedRead(stream string) []string {
 	return append(inspectSubjects(stream),
 		jsAPI+"CONSUMER.CREATE."+stream+".>",

@@ -115,6 +115,8 @@ func Parse(text string) (Token, error) {
 	return t, nil
 }
 
+// parse finds the access token in a pasted or saved text, decodes it, and validates its content. The text may be in
+// UTF-16, and the token may be wrapped over several lines.
 func parse(text string) (Token, error) {
 	if len(text) > TextBytesMax {
 		return Token{}, fmt.Errorf("this is not an access token: it is longer than %d bytes", TextBytesMax)
@@ -137,7 +139,8 @@ func parse(text string) (Token, error) {
 	return t, nil
 }
 
-// unwrap removes what terminals, mail and shells put inside a long line.
+// unwrap removes the characters that terminals, mail programs and shells insert when they wrap a long line, so that a
+// wrapped access token is in one piece again.
 func unwrap(text string) string {
 	return strings.Map(func(r rune) rune {
 		invisible := unicode.IsSpace(r) || unicode.Is(unicode.Cf, r) || r == 0
@@ -148,7 +151,9 @@ func unwrap(text string) string {
 	}, text)
 }
 
-// open returns the content of the only token in an unwrapped text.
+// open finds the access token in a text, verifies the token's checksum, and returns the JSON that the token encodes.
+// The text must hold exactly one token, and its white space must have been removed. A token has the form
+// PREFIX.BASE64URL(JSON).CRC, and prefix includes the first dot.
 func open(text string) ([]byte, error) {
 	switch found := marker().FindAllString(text, 2); {
 	case text == "":
@@ -175,8 +180,8 @@ func open(text string) ([]byte, error) {
 	return content, nil
 }
 
-// check returns what is wrong with a token's content. It accepts any role that has the form of a name, because the site
-// decides what a key may do.
+// check returns an error if a field of an access token is missing or malformed. It accepts any role that is a valid
+// name, even an unknown role, because the site and not the token decides what a key may do.
 func (t Token) check() error {
 	names := []struct{ what, value string }{{"site", t.Site}, {"site's UUID", t.UUID}, {"role", t.Role}, {"name", t.Name}}
 	for _, name := range names {
@@ -202,7 +207,8 @@ func (t Token) check() error {
 	return nil
 }
 
-// IsURL reports whether s is one address that a token can carry. That excludes a password, which is not the bearer's.
+// IsURL reports whether s is a single NATS address that an access token can carry. It rejects an address with a user or
+// a password, because those credentials do not belong to the token's recipient.
 func IsURL(s string) bool {
 	u, err := url.Parse(s)
 	if err != nil || u.Hostname() == "" || u.User != nil {

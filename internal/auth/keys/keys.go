@@ -104,8 +104,9 @@ func (k *Key) store(file string) error {
 	return privatefile.Create(file, seed+"\n")
 }
 
-// Pairing derives from a site's key the key with which that site logs in at the peer with a UUID. All nodes of the site
-// get the same one, so none stores it. It reveals nothing of k, or of the key for another peer.
+// Pairing derives a pairing key from the site's key k. A pairing key is the key with which the site logs in at one
+// particular peer, and peer is that peer's UUID. Every node of the site derives the same key, so no node needs to store
+// it. The result reveals nothing about k, or about the pairing key for another peer.
 func (k *Key) Pairing(peer string) (*Key, error) {
 	secret, err := k.pair.Seed()
 	if err != nil {
@@ -170,7 +171,8 @@ func Credentials(file string) ([]nats.Option, error) {
 	return []nats.Option{nats.UserJWT(jwtOf(file), signerOf(file)), nats.CustomInboxPrefix(grants.Inbox(key.public))}, nil
 }
 
-// jwtOf reads a .creds file's JWT at each connect, because the file may have been renewed.
+// jwtOf returns a callback that gives a NATS connection the JWT from a .creds file. The callback reads the file at each
+// connect, because the file may have been renewed.
 func jwtOf(file string) nats.UserJWTHandler {
 	return func() (string, error) {
 		text, err := textfile.File(file, fileBytesMax)
@@ -181,7 +183,8 @@ func jwtOf(file string) nats.UserJWTHandler {
 	}
 }
 
-// signerOf signs a server's challenge with the key that is currently in a file.
+// signerOf returns a callback that signs a NATS server's login challenge with the key in a file. The callback reads the
+// file each time, because the key may have been replaced.
 func signerOf(file string) nats.SignatureHandler {
 	return func(nonce []byte) ([]byte, error) {
 		key, err := Load(file)

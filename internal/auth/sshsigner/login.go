@@ -35,7 +35,7 @@ func ParseLogin(text string) (Login, error) {
 	if address, err := netip.ParseAddr(host); err == nil && address.Is6() {
 		host = "[" + host + "]"
 	}
-	if !strings.Contains(host, "%25") { // people write a zone as ssh does, and a URL escapes it
+	if !strings.Contains(host, "%25") { // ssh takes an IPv6 zone as in fe80::1%eth0, but a URL must escape the %
 		host = strings.Replace(host, "%", "%25", 1)
 	}
 	u, err := url.Parse("ssh://" + user + host)
@@ -63,7 +63,7 @@ func (l Login) isValid() bool {
 	return l.Host != "" && !strings.HasPrefix(l.Host, "-")
 }
 
-// String returns [USER@]HOST[:PORT] as a URL has it, so it also fits into a URI of libvirt.
+// String returns the login as [USER@]HOST[:PORT], escaped as in a URL. So the result can also be part of a libvirt URI.
 func (l Login) String() string {
 	u := url.URL{Host: strings.TrimSuffix(net.JoinHostPort(l.Host, l.Port), ":")}
 	if l.User != "" {
@@ -72,7 +72,8 @@ func (l Login) String() string {
 	return strings.TrimPrefix(u.String(), "//")
 }
 
-// Arguments returns what ssh takes before the command. They are no URL, because ssh reads none with an IPv6 address.
+// Arguments returns the arguments of ssh that select the user, the port and the host. The remote command goes after
+// them. They are separate options rather than one ssh:// URL, because ssh cannot parse a URL with an IPv6 address.
 func (l Login) Arguments() (args []string) {
 	if l.User != "" {
 		args = append(args, "-l", l.User)

@@ -42,7 +42,9 @@ type Hello struct {
 	Authority string `json:"authority,omitempty"`
 }
 
-// Serve sends the hello, and signs challenges until its input ends.
+// Serve is the end of the ssh session that runs on the site's host, where the operator's key is. It first writes h, the
+// description of the site, with the public half of key. Then it reads the login challenges of a NATS server from in,
+// and writes a signature for each to out, until in ends. Each message is one line of JSON.
 func Serve(in io.Reader, out io.Writer, h Hello, key *keys.Key) error {
 	lines := bufio.NewScanner(in)
 	answers := json.NewEncoder(out)
@@ -74,7 +76,8 @@ type Signer struct {
 	session *session // nil while there is none
 }
 
-// Hello returns what the host says of its site.
+// Hello returns the description of the site that the remote host has sent, with the public half of the operator's key.
+// It logs in through ssh if there is no session yet.
 func (s *Signer) Hello() (Hello, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -84,8 +87,9 @@ func (s *Signer) Hello() (Hello, error) {
 	return s.session.hello, nil
 }
 
-// Option lets a connection authenticate as the site's operator. It requires TLS, because a server that is not verified
-// could pass a signature on.
+// Option is a [nats.Option] that makes a connection log in as the site's operator, with signatures that the site's host
+// makes through ssh. It requires TLS. Otherwise a false server could have the real server's challenge signed, and log
+// in there with the signature.
 func (s *Signer) Option(o *nats.Options) error {
 	h, err := s.Hello()
 	if err != nil {
@@ -98,7 +102,9 @@ func (s *Signer) Option(o *nats.Options) error {
 	return nil
 }
 
-// sign returns the host's signature of a challenge. It logs in again if necessary, because a resync can outlast a session.
+// sign has the site's host sign a NATS server's login challenge through ssh, and returns the signature. If the ssh
+// session fails, sign logs in again and retries once, because a command that waits for a resync can run longer than a
+// session lasts.
 func (s *Signer) sign(challenge []byte) (signature []byte, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -147,7 +153,9 @@ type session struct {
 	hello    Hello
 }
 
-// logIn starts the signer through ssh, and waits for its hello.
+// logIn runs `tidemark access sign` through ssh at the host that text names, as [USER@]HOST[:PORT]. That command signs
+// NATS login challenges with the operator's key. logIn returns the session once the command has sent its first message,
+// which describes the site.
 func logIn(text string) (*session, error) {
 	login, err := ParseLogin(text)
 	if err != nil {
@@ -162,7 +170,7 @@ func logIn(text string) (*session, error) {
 	s := &session{cmd: exec.CommandContext(context.Background(), "ssh", args...)}
 	s.cmd.Stderr = &s.messages
 	s.cmd.WaitDelay = exitTimeout
-	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a move goes on after its terminal has closed
+	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // ssh must survive a closed terminal, as the move of a guest does
 	if s.in, err = s.cmd.StdinPipe(); err != nil {
 		return nil, err
 	}
@@ -179,7 +187,9 @@ func logIn(text string) (*session, error) {
 	return s, nil
 }
 
-// receive reads a message, or ends the session. It skips what the login's shell prints.
+// receive decodes the next line of JSON from the ssh session into the given value. It skips lines that do not decode,
+// because the remote login shell may print text of its own. If the output ends, or no message arrives within
+// answerTimeout, receive ends the session, and returns what ssh wrote to standard error as the error.
 func (s *session) receive(into any) error {
 	limit := time.AfterFunc(answerTimeout, func() { _ = s.out.Close() }) // which ends the read
 	defer limit.Stop()
@@ -194,7 +204,8 @@ func (s *session) receive(into any) error {
 	return errors.New(cmp.Or(messages, "no answer"))
 }
 
-// end ends the session. Before it kills ssh, it gives it a moment to pass on the host's last message.
+// end closes the input of ssh, and waits for ssh to exit. It kills ssh only after exitTimeout, so that ssh has time to
+// pass on the remote host's last message.
 func (s *session) end() {
 	limit := time.AfterFunc(exitTimeout, func() { _ = s.cmd.Process.Kill() }) // it may just have ended
 	defer limit.Stop()

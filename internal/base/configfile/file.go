@@ -48,8 +48,9 @@ func Read(name string) (File, error) {
 	return parse(name, filepath.Ext(name), text)
 }
 
-// ParseSecrets parses the text of a file whose values are secrets. Without a known extension, its first key shows the
-// format. Its errors quote nothing but a line's number, because a line that is written wrongly may be a secret.
+// ParseSecrets parses the text of a flat YAML or TOML file whose values are secrets. The extension of name selects the
+// format. If the extension is unknown, the way that the first key is written selects it. A syntax error names only the
+// line's number, and does not quote the line, because a malformed line may contain a secret.
 func ParseSecrets(name, text string) (File, error) {
 	extension := strings.ToLower(filepath.Ext(name))
 	if !slices.Contains([]string{".yaml", ".yml", ".toml"}, extension) {
@@ -72,13 +73,15 @@ func ParseSecrets(name, text string) (File, error) {
 		return f, fmt.Errorf("%s%s: write each key once, like %s, with the quotes, plain spaces and no sections", name, line, example)
 	}
 	for _, e := range f.entries {
-		if e.Tag != "" { // YAML would drop the first word of the secret
+		if e.Tag != "" { // YAML has taken the start of a secret that begins with "!" for a tag, and dropped it from the value
 			return f, f.errorAt(e, "put the value in quotes, because YAML reserves its first character")
 		}
 	}
 	return f, nil
 }
 
+// parse parses the text of a configuration file without sections, in the format that extension names. name is only for
+// messages.
 func parse(name, extension, text string) (f File, err error) {
 	f = File{name: name}
 	if err := checkSpaces(name, text); err != nil {
@@ -95,7 +98,8 @@ func parse(name, extension, text string) (f File, err error) {
 	return f, err
 }
 
-// checkSpaces finds no-break spaces. Text copied from a web page often has them, and the parsers' errors do not mention them.
+// checkSpaces returns an error if a line of a configuration file has a no-break space before any quote or comment. Text
+// that is copied from a web page often has such spaces, and the parsers' own errors do not mention them.
 func checkSpaces(name, text string) error {
 	beforeQuoteOrComment := regexp.MustCompile("(?m)^[^#\"'\n]*\u00a0")
 	if at := beforeQuoteOrComment.FindStringIndex(text); at != nil {
@@ -139,6 +143,8 @@ func (f *File) errorAt(e Entry, why string) error {
 
 func normalKey(key string) string { return strings.ToLower(strings.ReplaceAll(key, "_", "-")) }
 
+// add adds an entry to the file, with its key in lower case and with hyphens for underscores. It fails if the file has
+// that key already.
 func (f *File) add(e Entry) error {
 	e.Key = normalKey(e.Key)
 	if first, ok := f.Find(e.Key); ok {
@@ -170,8 +176,9 @@ func (f *File) parseYAML(text string) error {
 	}
 }
 
-// yamlError explains the parser's error if a value begins with a character that YAML reserves, as an IPv6 address and
-// @FILE do.
+// yamlError turns err, an error of the YAML parser for text, into a message for the user. If a value in text begins
+// with a character that YAML reserves, as an IPv6 address in brackets and @FILE do, the message asks for quotes around
+// that value. Otherwise it is err with the file's name.
 func (f *File) yamlError(text string, err error) error {
 	if at := regexp.MustCompile(`(?m)^[ \t]*([\w-]+:|-)[ \t]+\[?(\[[0-9a-fA-F:.]+\]:|[@%])`).FindStringIndex(text); at != nil {
 		return fmt.Errorf("%s:%d: put the value in quotes, because YAML reserves its first character", f.name, lineAt(text, at[0]))
@@ -204,7 +211,8 @@ func (f *File) addYAML(key, value *yaml.Node) error {
 	return f.add(e)
 }
 
-// parseTOML uses the library's parser, because its decoder does not report the lines of keys.
+// parseTOML adds the keys of a TOML text to the file, and rejects sections and dotted keys. It uses the TOML library's
+// low-level parser, because the library's decoder does not report the line of each key.
 func (f *File) parseTOML(text []byte) error {
 	var p unstable.Parser
 	for p.Reset(text); p.NextExpression(); {
@@ -222,6 +230,7 @@ func (f *File) parseTOML(text []byte) error {
 	return f.decodeTOML(text, new(any)) // also finds what the parser lets pass, like malformed numbers
 }
 
+// decodeTOML decodes a TOML text. Its error names the file and, where it is known, the line.
 func (f *File) decodeTOML(text []byte, into *any) error {
 	err := toml.Unmarshal(text, into)
 	if wrong, ok := errors.AsType[*toml.DecodeError](err); ok {

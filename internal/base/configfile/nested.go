@@ -25,7 +25,9 @@ type Value struct {
 // Fields has the reader of each key that a section may have.
 type Fields map[string]func(Value)
 
-// ReadNested reads a TOML or YAML file with sections. Its error names every mistake that the readers have found.
+// ReadNested reads a TOML or YAML file with sections. top has a function for each key that the top level may have, and
+// ReadNested calls it with the key's value. Those functions record mistakes with [Value.Refuse] and go on, so the
+// returned error lists all mistakes at once.
 func ReadNested(name string, top Fields) error {
 	text, err := textfile.File(name, fileBytesMax)
 	if err != nil {
@@ -55,7 +57,8 @@ func ReadNested(name string, top Fields) error {
 	return nil
 }
 
-// decodeYAML decodes the one document of a text that is not empty. All its values stay text.
+// decodeYAML decodes a YAML text into maps, lists and strings. It skips empty documents, and fails if more than one
+// document has content. Numbers and booleans stay strings, so that a name like 007 is preserved.
 func decodeYAML(text string) (content any, err error) {
 	decoder := yaml.NewDecoder(strings.NewReader(text))
 	for {
@@ -77,7 +80,8 @@ func decodeYAML(text string) (content any, err error) {
 	}
 }
 
-// keepText keeps a name like 007 from becoming a number.
+// keepText marks every scalar at or below a YAML node as a string, except for nulls and merge keys. Otherwise the
+// decoder would turn a name like 007 into a number.
 func keepText(n *yaml.Node) {
 	if n.Kind == yaml.ScalarNode && n.Tag != "!!null" && n.Tag != "!!merge" {
 		n.Tag = "!!str"
@@ -93,7 +97,9 @@ func (v Value) Refuse(format string, args ...any) {
 	*v.mistakes = append(*v.mistakes, where+fmt.Sprintf(format, args...))
 }
 
-// Section gives each key to its reader.
+// Section reads v as a section of a configuration file. For each key in the section, it calls that key's function in
+// fields with the key's value. It records a mistake for an unknown key, and for a key that occurs twice. Keys match
+// regardless of case, and an underscore equals a hyphen.
 func (v Value) Section(fields Fields) {
 	known := slices.Sorted(maps.Keys(fields))
 	seen := map[string]bool{}
@@ -113,7 +119,8 @@ func (v Value) Section(fields Fields) {
 	})
 }
 
-// Each reads a section whose keys are names, in their alphabetical order.
+// Each reads v as a section whose keys the user chooses. It calls read with each key and its value, in the alphabetical
+// order of the keys. It records a mistake if v is neither a section nor empty.
 func (v Value) Each(read func(name string, value Value)) {
 	section, ok := v.content.(map[string]any)
 	if !ok && v.content != nil {
@@ -137,7 +144,7 @@ func (v Value) List() (items []Value) {
 	return items
 }
 
-// Text returns a single value that is not empty.
+// Text returns v as a string. If v is empty, a list or a section, Text records a mistake and returns "".
 func (v Value) Text() string {
 	switch v.content.(type) {
 	case []any, map[string]any, map[any]any:
@@ -151,7 +158,8 @@ func (v Value) Text() string {
 	return fmt.Sprint(v.content)
 }
 
-// Parsed returns a reader that parses a single value into a variable.
+// Parsed returns a function for [Fields] that converts a key's value with parse, and stores the result in into. The
+// function records a mistake if the value is missing, or if parse fails.
 func Parsed[T any](into *T, parse func(string) (T, error)) func(Value) {
 	return func(v Value) {
 		text := v.Text()

@@ -32,8 +32,9 @@ func Check(name string, existing iter.Seq[string]) error {
 	return nil
 }
 
-// CheckPath is [Check] for a directory's path. Each element must either equal an existing one or look different from
-// all its siblings.
+// CheckPath returns an error if a new directory's path could be confused with an existing path. That is the case if an
+// element of the new path looks like an existing element below the same parent, but consists of other Unicode code
+// points.
 func CheckPath(path string, existing iter.Seq[string]) error {
 	elements := strings.Split(path, "/")
 	ascii := isASCII(path)

@@ -159,7 +159,8 @@ func (d *Disks) Check(u Use) error { return d.check(u, anywhere, 0) }
 // CheckLog is Check for data that is written only to a log.
 func (d *Disks) CheckLog(u Use) error { return d.check(u, withLogs, 0) }
 
-// Fits returns a [*FullError] if the storage of logs would refuse [Data] after that many more bytes.
+// Fits returns a [*FullError] if the storage that holds the journals would refuse ordinary writes ([Data]) after it has
+// taken the given number of further bytes.
 func (d *Disks) Fits(bytes uint64) error { return d.check(Data, withLogs, bytes) }
 
 // FitsBackground returns a [*FullError] unless [Background] work may add that many bytes to images. The work reports
@@ -170,7 +171,10 @@ func anywhere(location) bool     { return true }
 func withLogs(p location) bool   { return p.log }
 func withImages(p location) bool { return p.images }
 
-// check returns an error if a location selected by at would refuse u with more bytes in flight, or if measuring failed.
+// check returns a [*FullError] if a disk has too little free space for writes of the class u. It considers only the
+// disks for which at returns true. The bytes in flight, which are admitted but not written yet, count as used, and so
+// do the more further bytes that the caller plans to write. If the disks could not be measured, check returns that
+// error. A nil d has unlimited space.
 func (d *Disks) check(u Use, at func(location) bool, more uint64) error {
 	if d == nil {
 		return nil
@@ -199,7 +203,8 @@ func (d *Disks) Spare() uint64 { return d.spare(History, anywhere) }
 // SpareBackground is Spare for the bytes that [Background] work adds to images.
 func (d *Disks) SpareBackground() uint64 { return d.spare(Background, withImages) }
 
-// spare returns the fewest bytes that a use may still take at any of the locations that at selects.
+// spare returns how many more bytes the writes of the class u may take on the fullest of the disks for which at returns
+// true. It returns [math.MaxUint64] if no limit is known.
 func (d *Disks) spare(u Use, at func(location) bool) uint64 {
 	spare := uint64(math.MaxUint64)
 	if d == nil {
@@ -229,7 +234,8 @@ func (d *Disks) Wrote(bytes int) {
 	}
 }
 
-// Freed invalidates the last measurement after space was freed, so that no caller frees more because of stale numbers.
+// Freed is called after disk space was freed. It makes the next check measure the disks again. Otherwise a caller could
+// still see a full disk in the old measurement, and delete more than necessary.
 func (d *Disks) Freed() {
 	if d == nil {
 		return
@@ -239,7 +245,9 @@ func (d *Disks) Freed() {
 	d.refreshed = time.Time{}
 }
 
-// refresh measures the disks again if the last measurement is too old. The caller holds mu.
+// refresh measures the free space of the disks again if the last measurement is too old. d.written counts the bytes
+// that were written since the last measurement, so refresh subtracts the bytes that the new measurement includes. The
+// caller holds d.mu.
 func (d *Disks) refresh() {
 	now := d.now()
 	if now.Sub(d.refreshed) < refreshInterval {
@@ -276,7 +284,8 @@ func (d *Disks) Account() *Account {
 	return &Account{disks: d}
 }
 
-// Set sets the number of bytes in flight.
+// Set records how many bytes the account's directory has in flight: admitted for writing, but not written yet. It
+// updates the total of all directories, which the checks of free space count as used.
 func (a *Account) Set(bytes int64) {
 	if a == nil || bytes == a.bytes {
 		return

@@ -35,7 +35,9 @@ const (
 	thinning = 32
 )
 
-// record appends a sample to those before it, and drops those that are too old or too close for their age.
+// record appends now, the newest sample of a disk's free space, to the earlier samples, and returns the list. It drops
+// the samples that are older than longWindow. It also thins out the others, so that the gap between two samples grows
+// with their age, up to age/thinning. It reuses the memory of samples.
 func record(samples []Sample, now Sample) []Sample {
 	samples = append(samples, now)
 	kept := samples[:0]
@@ -53,8 +55,10 @@ func record(samples []Sample, now Sample) []Sample {
 	return kept
 }
 
-// Predict returns when room bytes will be used up, at the rate of the samples, which are in order. The journals can take
-// at most journalRoom more bytes. Of the forecasts from the last minutes and from the last day it returns the earlier.
+// Predict forecasts when a disk will be full. samples are measurements of the disk, oldest first, and room is the bytes
+// that may still be used. Journals stop growing at their limits, so they can take at most journalRoom more bytes.
+// Predict makes one forecast from the last minutes and one from the last day, and returns the earlier one. The result
+// is zero if the disk is not filling, if that cannot be told yet, or if room is zero.
 func Predict(samples []Sample, room, journalRoom uint64) (earliest Forecast) {
 	for _, window := range []time.Duration{longWindow, shortWindow} {
 		inWindow := func(s Sample) bool { return samples[len(samples)-1].At.Sub(s.At) <= window }
@@ -70,7 +74,10 @@ func Predict(samples []Sample, room, journalRoom uint64) (earliest Forecast) {
 	return earliest
 }
 
-// predictFrom is [Predict] for the samples of one window.
+// predictFrom forecasts when a disk's remaining room bytes will be used up, if the disk keeps filling at the rate that
+// the samples show. The journals on the disk can take at most journalRoom more bytes, and after that only the other
+// files grow. The result is zero if there are too few samples, if the growth is too small to measure, or if the disk
+// lasts beyond the horizon of a year.
 func predictFrom(samples []Sample, room, journalRoom float64) Forecast {
 	observed := samples[len(samples)-1].At.Sub(samples[0].At)
 	if observed < windowMin || len(samples) <= rateParts {
@@ -102,9 +109,10 @@ func predictFrom(samples []Sample, room, journalRoom float64) Forecast {
 // rateParts is the number of equal parts into which steadyRate divides the time.
 const rateParts = 4
 
-// steadyRate returns by how much a value grows per second: the rate that it has reached in all parts of the time but
-// one. So one removal does not count, and neither does one import, even if it spans two parts. It is zero unless the
-// value has grown overall.
+// steadyRate returns by how much a value of the samples grows per second, without one-time jumps. It divides the
+// sampled time into four equal parts (rateParts), and returns the second lowest of their rates. So a single removal of
+// data does not lower the result, and a single import does not raise it, even if the import spans two parts. The result
+// is zero unless that rate is positive and the value has grown overall.
 func steadyRate(samples []Sample, value func(Sample) float64) float64 {
 	first := samples[0]
 	last := samples[len(samples)-1]

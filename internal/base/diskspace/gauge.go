@@ -19,11 +19,14 @@ type Level struct {
 // room returns the bytes that [Data] may still take.
 func (l Level) room() uint64 { return l.Free - min(l.Free, l.Reserve) }
 
-// NearlyFull reports whether writes have less than one more reserve left. That is less than [History] leaves free, so a
-// disk that retained history has filled is not nearly full.
+// NearlyFull reports whether a disk has less than twice its reserve free. Ordinary writes stop when only the reserve is
+// free, so they then have less than the size of one reserve left. Retained [History] leaves three times the reserve
+// free, so history alone never makes a disk nearly full.
 func NearlyFull(free, reserve uint64) bool { return free < 2*reserve }
 
-// worseThan reports whether l needs attention before other.
+// worseThan reports whether the disk with the level l needs attention before the disk with the level other. A disk that
+// is nearly full comes first, then the disk that is forecast to be full sooner, and then the disk with less room for
+// writes.
 func (l Level) worseThan(other Level) bool {
 	switch {
 	case NearlyFull(l.Free, l.Reserve) != NearlyFull(other.Free, other.Reserve):
@@ -53,7 +56,8 @@ type gaugedDisk struct {
 	journals bool // it holds them
 }
 
-// Gauge returns the gauge of the folders that d watches. It must not be called before they have all been added.
+// Gauge returns the gauge that samples the free space of d's folders, for reports and forecasts. The first call creates
+// the gauge, so all folders must have been added to d by then. Gauge returns nil if d is nil.
 func (d *Disks) Gauge() *Gauge {
 	if d == nil {
 		return nil
@@ -61,7 +65,7 @@ func (d *Disks) Gauge() *Gauge {
 	d.gaugeOnce.Do(func() {
 		d.gauge = &Gauge{now: d.now, journals: map[string]Journals{}}
 		for _, l := range d.locations {
-			if l.folder == "" { // another process's
+			if l.folder == "" { // the storage of another process, such as a NATS server
 				continue
 			}
 			logOnSameDisk := func(other location) bool { return other.log && other.folder != "" && sameDisk(l.folder, other.folder) }
@@ -89,7 +93,8 @@ func sameDisk(a, b string) bool {
 	return device(a) == device(b)
 }
 
-// level returns the disk's level by the limit of bytes that leaves the least room. known is false if it has none.
+// level measures how full the disk is. Both the file system and quotas may limit the disk's bytes, and level uses the
+// limit that leaves the least room for writes. known is false if no limit of bytes could be measured.
 func (d gaugedDisk) level() (least Level, known bool) {
 	for _, limit := range d.measure() {
 		if limit.Unit != Bytes || limit.Total == 0 {
@@ -104,8 +109,10 @@ func (d gaugedDisk) level() (least Level, known bool) {
 	return least, known
 }
 
-// Sample records the journals of a service, and takes a sample of each disk unless another service has just done so.
-// Each service calls it every [SampleInterval].
+// Sample measures the free space of each disk, and stores it for the forecast of when the disk will be full. It also
+// records the current size of the calling service's journals. Each service of the process calls Sample every
+// [SampleInterval], so Sample stores no sample of a disk if another service has stored one within the last half
+// interval.
 func (g *Gauge) Sample(service string, journals Journals) {
 	if g == nil {
 		return
@@ -124,7 +131,8 @@ func (g *Gauge) Sample(service string, journals Journals) {
 	}
 }
 
-// journalsOn sums the journals of all services, if the disk holds them. The caller holds mu.
+// journalsOn returns the total size of all services' journals, and the bytes by which they may still grow. The result
+// is zero if the journals are not on this disk. The caller holds g.mu.
 func (g *Gauge) journalsOn(disk gaugedDisk) (sum Journals) {
 	if !disk.journals {
 		return sum
@@ -136,7 +144,8 @@ func (g *Gauge) journalsOn(disk gaugedDisk) (sum Journals) {
 	return sum
 }
 
-// Level measures the disks, and returns the one that needs attention first. known is false if none could be measured.
+// Level measures the disks of the process, and returns the level of the disk that needs attention first, with a
+// forecast of when that disk will be full. known is false if no disk could be measured.
 func (g *Gauge) Level() (worst Level, known bool) {
 	if g == nil {
 		return Level{}, false

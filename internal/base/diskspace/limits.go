@@ -17,7 +17,9 @@ const (
 	Recovery
 )
 
-// freeMin returns how much a use must leave free.
+// freeMin returns how much space must be free for writes of the class u to be admitted. reserve is the space that
+// ordinary writes ([Data]) must leave free. Less important classes must leave more. The classes that free space or
+// complete earlier writes may use a part of the reserve.
 func (u Use) freeMin(reserve uint64) uint64 {
 	switch u {
 	case History: // more than a fast writer consumes between two trims
@@ -45,10 +47,13 @@ type Store struct {
 	InFlight uint64
 }
 
-// Admits reports whether a use may write. [Admitted] and [Recovery] ignore the bytes in flight: they are those bytes, or
-// are needed to complete them, and must not wait for themselves.
+// Admits reports whether enough space is free for writes of the class u. The bytes in flight count as used, except for
+// the classes [Admitted] and [Recovery]. Writes of those classes are the bytes in flight themselves, or are needed to
+// complete them, so they would otherwise wait for themselves.
 func (s Store) Admits(u Use) bool { return s.available(u) >= u.freeMin(s.Reserve) }
 
+// available returns the free bytes that writes of the class u can count on. The bytes in flight, which are admitted but
+// not written yet, are subtracted, except for the two classes that complete those writes.
 func (s Store) available(u Use) uint64 {
 	if u == Admitted || u == Recovery {
 		return s.Free
@@ -113,7 +118,9 @@ func InodeReserve(total uint64) uint64 {
 // load is the bytes that a process has written since the last measurement, and those that it has in flight.
 type load struct{ written, inFlight uint64 }
 
-// store returns the space under the limit, less the bytes that were written since it was measured.
+// store returns the free space and the reserve under this limit, in the limit's unit. since has the bytes that the
+// process has written since the limit was measured, which store subtracts, and the bytes that are admitted but not
+// written yet. Neither affects a limit of inodes.
 func (l Limit) store(since load) Store {
 	if l.Unit == Inodes {
 		return Store{Free: l.Free, Reserve: InodeReserve(l.Total)}
@@ -121,18 +128,25 @@ func (l Limit) store(since load) Store {
 	return Store{Free: l.Free - min(l.Free, since.written), Reserve: DiskReserve(l.Total), InFlight: since.inFlight}
 }
 
-// admits reports whether the limit leaves space for a use. A unit from a later release limits nothing.
+// admits reports whether this limit of a disk leaves enough space for writes of the class u. since has the bytes that
+// the measurement of the limit does not include yet. A limit in a unit that only a later release knows admits
+// everything.
 func (l Limit) admits(u Use, since load) bool {
 	switch l.Unit {
 	case Bytes, Inodes:
 		return l.store(since).Admits(u)
-	case FileSize: // only an image's file is too large if the journals fit, so a directory can still open
+	case FileSize:
+		// Free is the process's file size limit, and Total the size that the files need. If the limit is at least
+		// FileSizeMin, the journals fit and only an image's file is too large. The two most important classes may
+		// then still write, so that a directory can open.
 		return l.Free >= l.Total || (u >= Admitted && l.Free >= FileSizeMin)
 	}
 	return true
 }
 
-// spare returns how many more bytes a use may take. ok is false if the limit does not translate into bytes.
+// spare returns how many more bytes the writes of the class u may take under this limit of a disk. since has the bytes
+// that the measurement of the limit does not include yet. ok is false if the limit cannot be expressed in bytes. Free
+// inodes can be converted to bytes only for retained history, whose files have a known size, inodeBytes.
 func (l Limit) spare(u Use, since load) (bytes uint64, ok bool) {
 	s := l.store(since)
 	switch {
@@ -149,7 +163,8 @@ func (l Limit) spare(u Use, since load) (bytes uint64, ok bool) {
 	return 0, false
 }
 
-// refusal returns the error for a use that the limit does not admit.
+// refusal returns the error that tells a user why this limit admits no writes of the class u. where names the disk.
+// since has the bytes that the measurement of the limit does not include yet.
 func (l Limit) refusal(where string, u Use, since load) *FullError {
 	if l.Quota != "" {
 		where = "the quota of " + l.Quota + " on " + where
@@ -161,7 +176,7 @@ func (l Limit) refusal(where string, u Use, since load) *FullError {
 		return &FullError{
 			Where:    where,
 			Problem:  fmt.Sprintf("is full: %d inodes are free, and %d are kept free", s.Free, kept),
-			Reserved: (kept - s.Free) * inodeBytes,
+			Reserved: (kept - s.Free) * inodeBytes, // the bytes of history whose removal would free the missing inodes
 		}
 	case FileSize:
 		return &FullError{Where: where, Problem: fmt.Sprintf(

@@ -30,15 +30,18 @@ func FilesystemOf(folder string) (Filesystem, error) {
 	return Filesystem{device: file.Dev, kind: uint32(system.Type), free: system.Bavail * uint64(system.Bsize)}, err
 }
 
-// shares reports whether writing to one takes space from the other. Each subvolume of btrfs and each dataset of ZFS has a
-// device number of its own, so only their free space shows that two are in one pool.
+// shares reports whether two file systems take their space from the same storage, so that writing to one leaves less
+// for the other. Normally they then have the same device number. But each btrfs subvolume and each ZFS dataset has a
+// device number of its own, so two of these count as sharing a pool if they report nearly the same free space.
 func (f Filesystem) shares(other Filesystem) bool {
 	pooled := f.kind == other.kind && (f.kind == unix.BTRFS_SUPER_MAGIC || f.kind == zfsMagic)
 	drift := max(f.free, other.free) - min(f.free, other.free)
 	return f.device == other.device || (pooled && drift <= poolDriftBytes)
 }
 
-// SharedWith returns [Disks.Check] for only those disks from which a file system takes its space, or nil if there is none.
+// SharedWith finds the watched disks that share their space with the file system f. It returns a function that, like
+// [Disks.Check], fails if one of those disks is too full for a class of writes. It returns nil if no watched disk
+// shares its space with f.
 func (d *Disks) SharedWith(f Filesystem) (check func(Use) error) {
 	if d == nil {
 		return nil

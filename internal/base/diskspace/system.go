@@ -63,7 +63,8 @@ func (f *folderLimits) measure() ([]Limit, error) {
 		return nil, err
 	}
 	limits := []Limit{{Unit: Bytes, Free: stat.Bavail * uint64(stat.Bsize), Total: stat.Blocks * uint64(stat.Bsize)}}
-	// btrfs counts no inodes, and some network file systems always report that none is free.
+	// btrfs counts no inodes. Some network file systems always report that no inode is free, so such a report counts
+	// only if a file really cannot be created.
 	countsInodes := stat.Files > 0 && stat.Ffree <= stat.Files
 	if countsInodes && (stat.Ffree > 0 || !canCreateFile(folder)) {
 		limits = append(limits, Limit{Unit: Inodes, Free: stat.Ffree, Total: stat.Files})
@@ -104,14 +105,17 @@ func canCreateFile(folder string) bool {
 	return true
 }
 
-// largestFile returns the size of the largest file of an image, from a cached scan of the folder. New data is spread
-// over files that fit under the limit, but nothing can be written to the far end of a file that grew under a higher
-// limit.
+// largestFile returns the size of the largest file in a folder of images, or zero for any other folder. It caches the
+// result of its scan. limit is the current file size limit of the process.
+//
+// The size matters if the limit has been lowered. New data is spread over files that fit under the limit, but the
+// process cannot write to the far end of a file that grew under a higher limit.
 func (f *folderLimits) largestFile(limit uint64) uint64 {
 	if !f.images {
 		return f.largest
 	}
-	// Under an unchanged limit only a file that exceeds it is looked for again, because it may have been deleted.
+	// No file can grow beyond the limit. So under an unchanged limit, the scan is repeated only while the largest file
+	// exceeds the limit, because that file may have been deleted.
 	if limit == f.limitAtScan && (f.largest <= limit || time.Since(f.scannedAt) < rescanInterval) {
 		return f.largest
 	}
@@ -130,8 +134,9 @@ func (f *folderLimits) largestFile(limit uint64) uint64 {
 	return f.largest
 }
 
-// canQueryQuotas reports whether quotactl_fd is worth its risk. A system call filter may kill the process for it, so
-// under a filter it is called only if some file system is mounted with quotas.
+// canQueryQuotas reports whether the process should query disk quotas with the system call quotactl_fd. A seccomp
+// filter may kill the process for that call. So under a filter, the result is true only if some file system is mounted
+// with quotas.
 func canQueryQuotas() bool {
 	if mode, err := unix.PrctlRetInt(unix.PR_GET_SECCOMP, 0, 0, 0, 0); err != nil || mode == 0 {
 		return true
@@ -188,10 +193,11 @@ func quotasOf(folder string) (limits []Limit) {
 	return limits
 }
 
-// limits converts a quota to limits. A soft limit counts like a hard one: when its grace period ends, every write
-// beyond it fails at once, and no reserve would be left.
+// limits converts the disk quota of a user or a group to limits of bytes and of inodes. owner is "user" or "group", and
+// id is its number. A soft limit counts like a hard limit. If the process went beyond the soft limit, all writes would
+// fail at once at the end of the grace period, and no reserve would be left for freeing space.
 func (q quota) limits(owner string, id int) (limits []Limit) {
-	if id == 0 { // XFS stores the default limits for all other ids under this one, and does not enforce them for it
+	if id == 0 { // XFS stores the default limits for all other ids under id 0, and does not enforce them for id 0
 		return nil
 	}
 	owner += " " + strconv.Itoa(id)

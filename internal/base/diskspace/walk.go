@@ -18,8 +18,9 @@ type File struct {
 	Inode uint64
 }
 
-// Walk calls each for a path and everything below it, as du counts them. It follows only path itself if that is a
-// symbolic link, which may lead to another disk. It skips what disappears meanwhile or may not be read.
+// Walk calls each for path and for every file and folder below it, with the space that the file takes on the disk, as
+// du counts it. If path itself is a symbolic link, perhaps to another disk, Walk follows it. It follows no other link.
+// It skips the files that disappear meanwhile or may not be read.
 func Walk(ctx context.Context, path string, each func(File)) error {
 	return walk(ctx, path, os.Stat, each)
 }
@@ -27,6 +28,8 @@ func Walk(ctx context.Context, path string, each func(File)) error {
 // statBlockBytes is the unit of st_blocks.
 const statBlockBytes = 512
 
+// walk calls each for path and, recursively, for everything below it. stat describes path itself, and so decides
+// whether a symbolic link there is followed. Links below path are never followed.
 func walk(ctx context.Context, path string, stat func(string) (fs.FileInfo, error), each func(File)) error {
 	file, isFolder, err := describe(path, stat)
 	if err != nil {
@@ -52,6 +55,8 @@ func walk(ctx context.Context, path string, stat func(string) (fs.FileInfo, erro
 	return nil
 }
 
+// describe returns the space that a file or a folder itself takes on the disk. It sets the inode only for a file with
+// several hard links, so that the caller can count such a file once.
 func describe(path string, stat func(string) (fs.FileInfo, error)) (_ File, isFolder bool, _ error) {
 	info, err := stat(path)
 	if err != nil {

@@ -96,9 +96,11 @@ func CodeOf(err error) Code {
 	return Internal
 }
 
-// ReasonOf returns the outermost reason in err's chain, or "".
+// ReasonOf returns the first [Reason] that an [*Error] in err's chain has, or "" if none has one. A reason tells apart
+// failures with the same code.
 func ReasonOf(err error) Reason {
-	for ; err != nil; err = errors.Unwrap(err) { // errors.As would loop at an error that offers itself as a new Error's cause
+	// Repeated calls of errors.As would never end at an error whose As method wraps that same error in a new Error.
+	for ; err != nil; err = errors.Unwrap(err) {
 		if e, ok := err.(*Error); ok && e.Reason != "" { //nolint:errorlint // the loop unwraps
 			return e.Reason
 		}

@@ -51,8 +51,9 @@ const (
 
 var handlerMu sync.Mutex //nolint:gochecknoglobals // a process has one handler for a signal
 
-// enableInAllThreads calls prctl(option, 1) in every thread. Go refuses to do that in a program that links cgo, and a
-// thread can only mark itself, so each one gets a signal whose handler makes the call.
+// enableInAllThreads calls prctl(option, 1) in every thread of the process. The call affects only the thread that makes
+// it, and Go's [syscall.AllThreadsSyscall] does not work in a program that links cgo. So each thread is sent a signal
+// whose handler, written in C, makes the call.
 func enableInAllThreads(option int) error {
 	handlerMu.Lock()
 	defer handlerMu.Unlock()
@@ -67,7 +68,9 @@ func enableInAllThreads(option int) error {
 	return nil
 }
 
-// signalAllThreads lists the threads until it finds no new one, because a thread may start another before its turn.
+// signalAllThreads sends each thread of the process the signal whose handler calls prctl, one thread after the other. A
+// thread may start another thread before it gets the signal. So signalAllThreads lists the threads again until it finds
+// no new one.
 func signalAllThreads() error {
 	done := map[int]bool{}
 	for {
@@ -98,7 +101,8 @@ func signalAllThreads() error {
 	}
 }
 
-// signalThread returns when a thread has made the call, or has ended.
+// signalThread sends one thread of the process the signal whose handler calls prctl. It returns nil once the handler
+// has recorded the thread's ID as a sign of success, or the thread has ended.
 func signalThread(id int) error {
 	err := syscall.Tgkill(os.Getpid(), id, enableSignal)
 	start := time.Now()

@@ -18,7 +18,8 @@ type item[K, V any] struct {
 	value V
 }
 
-// Get returns the value of a key. If that is not kept, it calls find, and keeps the result unless it is an error.
+// Get returns the cached value of a key. If the key is not in the cache, Get calls find, and caches the value unless
+// find fails. The cache keeps the recentMax keys that were used last.
 func (r *Recent[K, V]) Get(key K, find func() (V, error)) (_ V, err error) {
 	hasKey := func(i item[K, V]) bool { return i.key == key }
 	r.mu.Lock()

@@ -63,8 +63,9 @@ type Budget struct {
 	InFlight int // from a gateway to the owner of each directory
 }
 
-// BudgetOf divides a heap. The shares add up to more than the whole, because not all are used up at once: the writes
-// that wait in one stage are missing in the next.
+// BudgetOf derives the memory budgets of the parts of a process from heap, which is Go's soft memory limit in bytes.
+// The budgets add up to more than heap, because they are never all used up at once: a write passes through several
+// stages, and takes memory only in the stage where it waits.
 func BudgetOf(heap int) Budget {
 	slack := max(min(heap/4, 40*mib), heap/16)
 	return Budget{

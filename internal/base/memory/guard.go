@@ -85,11 +85,13 @@ const (
 	roomInterval  = 500 * time.Millisecond
 )
 
-// MakeRoom returns at once if n more bytes stay below the ceiling. Otherwise it collects garbage until they and a block
-// do, and stops all other callers meanwhile. Go's soft limit does not suffice: the runtime lets the heap grow rather
-// than spend most of its time on collections, and cannot stop the work that keeps memory in use.
+// MakeRoom waits until the process can allocate n more bytes without exceeding the ceiling of its memory budget. If the
+// bytes do not fit at once, MakeRoom collects garbage until there is room for them and for one of JetStream's storage
+// blocks. All other callers wait meanwhile. Go's soft limit alone does not suffice: the runtime lets the heap grow
+// rather than spend most of its time on collections, and it cannot stop the work that keeps memory in use.
 //
-// What is still in use after expiryTimeout will not go away by waiting. The process then goes on with that much.
+// Memory that is still in use after expiryTimeout will not be freed by waiting. MakeRoom then returns anyway, and
+// tolerates that much use in later calls.
 func (g *Guard) MakeRoom(n int) {
 	if g == nil {
 		return
@@ -99,7 +101,10 @@ func (g *Guard) MakeRoom(n int) {
 	g.makeRoom(n)
 }
 
-// makeRoom is MakeRoom for a caller that has passed the gate.
+// makeRoom waits until the process can allocate n more bytes without exceeding the ceiling of its memory budget, and
+// collects garbage meanwhile. It gives up after expiryTimeout, by which time JetStream has dropped its cached storage
+// blocks. It then raises the ceiling by g.excess, so that later callers do not wait in vain too. The excess is
+// withdrawn once the memory in use is back within Go's soft limit. The caller holds the lock g.gate.
 func (g *Guard) makeRoom(n int) {
 	switch needed := g.inUse() + n; {
 	case needed <= g.budget.Heap:
@@ -123,13 +128,16 @@ func (g *Guard) makeRoom(n int) {
 	}
 }
 
-// AwaitAppend waits for room and for a turn to append to a journal, for which a server in this process may load a whole
-// block. The caller must end the turn.
+// AwaitAppend waits until the memory budget allows an append to a journal. An append can make the NATS server in this
+// process load a whole storage block. So AwaitAppend waits for free memory, and then for a turn, one of the few places
+// for concurrent appends. The caller must end the turn after the append. Without a memory limit (g is nil), the turn is
+// nil.
 func (g *Guard) AwaitAppend(ctx context.Context) (*Turn, error) {
 	if g == nil {
 		return nil, nil
 	}
-	// The gate comes first: turns would expire at it, and their holders would then all proceed at once.
+	// The wait for memory, under the lock g.gate, comes before the turn. A turn expires after a timeout. So in the other
+	// order, the turns would expire during that wait, and all waiting callers would then append at once.
 	select {
 	case g.gate <- struct{}{}:
 		defer func() { <-g.gate }()

@@ -8,12 +8,13 @@ import (
 // shareMin is what each share may hold however full the pool is: the largest message of a journal.
 const shareMin = mib
 
-// Pool is memory that directories share for writes which leave it by themselves.
+// Pool is the memory budget that all directories share for the writes that are logged but not applied yet. Such writes
+// free their memory by themselves, once they are applied.
 //
-// A directory that finds the pool full waits only until its own writes have left, and then proceeds with shareMin. That
-// does not help a write which is larger, or whose parts leave only together: several directories could each hold half of
-// such a write forever. So one directory at a time may overdraw the pool. The pool then holds at most its limit, one such
-// write, and shareMin for each directory.
+// A directory that finds the pool full waits only until its own writes are applied, and may then use shareMin bytes.
+// That is not enough for a larger write, or for a run, whose parts are applied only together: several directories could
+// each hold half of such a write forever. So one directory at a time may overdraw the pool, which means exceeding its
+// limit. The pool then holds at most its limit, one such write, and shareMin for each directory.
 type Pool struct {
 	limit     int64
 	used      atomic.Int64
@@ -36,7 +37,9 @@ func (s *Share) Fits(n int) bool {
 // AwaitOverdraft waits for the turn to overdraw the pool. Pass it to [Share.Overdraw].
 func (s *Share) AwaitOverdraft(ctx context.Context) (*Turn, error) { return s.pool.overdraft.Take(ctx) }
 
-// Overdraw makes the share the one that may exceed the pool, until [Share.Set] finds that it no longer does.
+// Overdraw gives the share the turn, which is the permission to exceed the pool's limit, and ends any turn that the
+// share had before. The turn lasts until it expires, or until [Share.Set] finds that the share no longer needs it. A
+// nil turn only ends the previous one.
 func (s *Share) Overdraw(turn *Turn) {
 	s.overdraft.End()
 	s.overdraft = turn
@@ -45,7 +48,10 @@ func (s *Share) Overdraw(turn *Turn) {
 // MayOverdraw reports whether the share has the turn to exceed the pool.
 func (s *Share) MayOverdraw() bool { return s.overdraft.lasts() }
 
-// Set records how many bytes the share holds.
+// Set records how many bytes one directory holds of the shared pool of memory. One directory at a time may have an
+// overdraft, the permission to exceed the pool's limit for a while. Set gives the overdraft up once the pool is within
+// its limit, or the directory holds no more than shareMin, which is always allowed. Otherwise any change of the bytes
+// restarts the overdraft's timeout.
 func (s *Share) Set(used int) {
 	if s == nil {
 		return

@@ -25,7 +25,9 @@ type Turn struct {
 	ended  atomic.Bool
 }
 
-// Take waits for a turn until ctx ends. The caller must end the turn.
+// Take waits until fewer callers than the limit have a turn, and returns a new turn. It fails if ctx ends first. The
+// caller must end the turn when its work is done. A turn also ends by itself after the timeout, so that work which
+// hangs does not block the other callers. A nil t has no limit, and returns a nil turn at once.
 func (t *Turns) Take(ctx context.Context) (*Turn, error) {
 	if t == nil {
 		return nil, nil

@@ -29,7 +29,8 @@ func NewDraft(path string) (*Draft, error) {
 // Commit writes the content and replaces the file.
 func (d *Draft) Commit(text string) error { return d.commit(text, os.Rename) }
 
-// commit writes and syncs the content, and then gives the file its name with a link or a rename.
+// commit writes text to the draft's temporary file and syncs it. Then it calls name, which is [os.Link] or [os.Rename],
+// to give the file its final path, and syncs the folder.
 func (d *Draft) commit(text string, name func(temp, path string) error) error {
 	_, err := d.temp.WriteString(text)
 	if err := errors.Join(err, d.fsync(d.temp), d.temp.Close()); err != nil {
@@ -46,6 +47,8 @@ func (d *Draft) commit(text string, name func(temp, path string) error) error {
 // SyncName makes the name of a file or folder durable, where that is possible.
 func SyncName(path string) error { return syncName(path, (*os.File).Sync) }
 
+// syncName makes the name of a file or folder durable, by calling fsync for the folder that contains it. It returns nil
+// if that folder cannot be synced at all.
 func syncName(path string, fsync func(*os.File) error) error {
 	folder, err := os.Open(filepath.Dir(path))
 	if err == nil {
@@ -69,6 +72,8 @@ func Create(path, text string) error { return write(path, text, os.Link) }
 // Replace writes a file, whether or not it exists.
 func Replace(path, text string) error { return write(path, text, os.Rename) }
 
+// write writes text durably to a temporary file next to path. Then it calls name, which is [os.Link] or [os.Rename], to
+// give the file its final path.
 func write(path, text string, name func(temp, path string) error) error {
 	d, err := NewDraft(path)
 	if err != nil {

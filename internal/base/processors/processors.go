@@ -22,8 +22,10 @@ const (
 // Count returns how many CPUs the process should use: GOMAXPROCS without the spare processors.
 func Count() int { return min(runtime.GOMAXPROCS(0), runtime.NumCPU()) }
 
-// Fsync returns a function that syncs a file, and adds spare processors while its calls outnumber the CPUs. It adds none
-// if the environment or a CPU quota has chosen GOMAXPROCS.
+// Fsync returns a function that syncs a file. A goroutine that waits in a sync holds one of Go's GOMAXPROCS processors
+// for a while, so many concurrent syncs can leave the CPUs idle although there is work. The function therefore raises
+// GOMAXPROCS while more of its calls are in progress than there are CPUs. It never does so if the environment or a CPU
+// quota has chosen GOMAXPROCS.
 func Fsync() func(*os.File) error {
 	cpus := runtime.NumCPU()
 	if os.Getenv("GOMAXPROCS") != "" || runtime.GOMAXPROCS(0) != cpus {
@@ -47,7 +49,9 @@ type calls struct {
 	expiry  *time.Timer // nil: there are no spare processors
 }
 
-// count changes the number of blocked calls. While they outnumber the CPUs, it adds the spare processors or keeps them.
+// count adds change to the number of file syncs in progress. If the syncs then outnumber the CPUs, count raises
+// GOMAXPROCS by some spare processors, and sets a timer that removes them again. If the spare processors exist already,
+// count only restarts that timer.
 func (c *calls) count(change int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -57,7 +61,7 @@ func (c *calls) count(change int) {
 	case c.expiry == nil:
 		c.add()
 		c.expiry = time.AfterFunc(spareTimeout, c.expire)
-	case c.expiry.Stop(): // otherwise it has just expired, and the next call adds them again
+	case c.expiry.Stop(): // if the timer has just fired instead, a later call adds the spare processors again
 		c.expiry.Reset(spareTimeout)
 	}
 }

@@ -60,8 +60,8 @@ func splitQuantity(text string) (number, unit string) {
 // errSizeForm shows how a size is written.
 var errSizeForm = errors.New("write it like 512, 64KiB, 1.5GiB or 10G")
 
-// parseDecimal parses a number with a decimal point or comma. It rejects a number in which that could be a thousands
-// separator: 1,500 means 1.5 in some locales and 1500 in others.
+// parseDecimal parses a number that may have a decimal point or a decimal comma. It rejects a number in which the point
+// or comma could be a thousands separator: 1,500 means 1.5 in some locales and 1500 in others.
 func parseDecimal(number string) (*big.Rat, error) {
 	const digitsMax = 20
 	whole, fraction, hasFraction := strings.Cut(strings.Replace(number, ",", ".", 1), ".")
@@ -81,7 +81,8 @@ func parseDecimal(number string) (*big.Rat, error) {
 	return n, nil
 }
 
-// unitShift returns the base-2 logarithm of a size unit, which must be in upper case.
+// unitShift returns the base-2 logarithm of the bytes in a unit of size, such as 20 for MIB, and whether the unit is
+// known. The unit must be in upper case.
 func unitShift(unit string) (int, bool) {
 	if unit == "" || unit == "B" {
 		return 0, true

@@ -39,7 +39,7 @@ func (n Node) healthy() bool { return !n.Faulty && !n.Invalid && !n.Pending }
 // Votes reports whether the node counts towards a quorum.
 func (n Node) Votes() bool { return n.Role == events.Master && n.healthy() }
 
-// compare orders nodes by position.
+// compare orders two copies by their positions. A copy without data (Absent) comes before every position.
 func compare(a, b Node) int {
 	switch {
 	case a.Absent && b.Absent:
@@ -84,8 +84,13 @@ type Resolution struct {
 	Flags     []Flag
 }
 
-// Resolve applies the rule to the visible copies of a directory. masters is the configured number of masters. For an
-// impossible set of copies it returns a [fault.Usage].
+// Resolve determines the highest position that a majority of a directory's masters has reached. nodes are the copies
+// whose state is known, and masters is the configured number of masters. If too few healthy masters vote, the outcome
+// says whether the masters that have not reported yet could still complete a majority.
+//
+// The result also has the focus, which is the index of a voter at exactly the agreed position, the copies that may
+// serve reads, and flags. The "hard" flags allow reads and writes that the majority backs, and the "soft" flags allow
+// them at a soft copy. For an impossible set of copies, Resolve returns a [fault.Usage].
 func Resolve(masters int, nodes []Node) (Resolution, error) {
 	if root := indexes(nodes, hasRole(SuperRoot)); len(root) > 0 {
 		return resolveRoot(nodes, root[0])
@@ -127,7 +132,10 @@ func Resolve(masters int, nodes []Node) (Resolution, error) {
 	return r, nil
 }
 
-// resolveSoft returns the focus and the flags of the soft copies, which do not depend on the masters.
+// resolveSoft chooses the soft copy that may serve requests without a quorum, and returns its index in nodes as focus.
+// The flags say whether that copy accepts writes, or only reads. A single healthy soft master with data is preferred to
+// a soft slave. Failing that, focus is [Conflict] if several copies have the same soft role, and [NoFocus] if no soft
+// copy is usable.
 func resolveSoft(nodes []Node) (focus int, flags []Flag) {
 	masters := indexes(nodes, hasRole(events.SoftMaster))
 	slaves := indexes(nodes, hasRole(events.SoftSlave))
@@ -143,7 +151,10 @@ func resolveSoft(nodes []Node) (focus int, flags []Flag) {
 	return NoFocus, nil
 }
 
-// resolveRoot resolves a cluster of one.
+// resolveRoot computes the result of the vote for a set of copies in which nodes[at] is a super-root. That role comes
+// from HAMMER2, and means a copy that forms a cluster by itself. A super-root that is neither faulty nor invalid counts
+// as the only master. Otherwise the outcome is an error. resolveRoot fails if any other node has a role that takes part
+// in a cluster.
 func resolveRoot(nodes []Node, at int) (Resolution, error) {
 	for i, n := range nodes {
 		if i != at && n.Role != Cache && n.Role != Dummy && n.Role != None {
@@ -175,7 +186,9 @@ func indexes(nodes []Node, counts func(Node) bool) (at []int) {
 	return at
 }
 
-// Parse reads nodes that are written ROLE:POSITION, with spaces or commas between them: "M:6 M:5! S:- M:-(wait)".
+// Parse reads the states of a directory's copies from a text such as "M:6 M:5! S:- M:-(wait)". Each copy is written
+// ROLE:POSITION, with spaces or commas between the copies. The position "-" means that the copy has no data. The suffix
+// "!" marks a faulty copy, "(inv)" a copy with another history, and "(wait)" a copy that has not reported yet.
 func Parse(text string) ([]Node, error) {
 	var nodes []Node
 	for word := range strings.FieldsFuncSeq(text, func(r rune) bool { return r == ',' || unicode.IsSpace(r) }) {
@@ -188,7 +201,9 @@ func Parse(text string) ([]Node, error) {
 	return nodes, nil
 }
 
-// parseNode parses one node of [Parse], in lower case.
+// parseNode parses the state of one copy from a word in lower case, such as "m:5!". The word is ROLE:POSITION, where
+// the position "-" means that the copy has no data. Suffixes mark the copy as faulty, as having another history, or as
+// not having reported yet.
 func parseNode(word string) (n Node, err error) {
 	role, position, _ := strings.Cut(word, ":")
 	n.Role = map[string]events.Role{

@@ -35,7 +35,9 @@ func (d *Decoder) Uint() uint64 {
 	return v
 }
 
-// Count reads how many items follow. Each takes at least a byte, which bounds what the caller allocates for them.
+// Count reads the number of items in a list that follows. Each item takes at least one byte, so a number that exceeds
+// the remaining bytes marks the input as malformed, and Count returns zero. So malformed input cannot make the caller
+// allocate a huge list.
 func (d *Decoder) Count() int {
 	n := d.Uint()
 	if n > uint64(len(d.rest)) {

@@ -41,8 +41,9 @@ func (f Framing) Seal(frame []byte, seed uint32) {
 	f.Order.PutUint32(frame[4:], Checksum(seed, body))
 }
 
-// Cut returns the body of the frame at the start of b, and the bytes after it. If that frame is torn or damaged, it
-// returns nil and b. No body is empty, because a run of zeroes would pass for such a frame.
+// Cut returns the body of the frame at the start of b, and the bytes after that frame. A frame is a length, a checksum
+// that starts from seed, and a body. If the frame is incomplete or damaged, Cut returns nil and b. It also rejects a
+// frame with an empty body, because a run of zero bytes could otherwise pass for such a frame.
 func (f Framing) Cut(b []byte, seed uint32) (body, rest []byte) {
 	if len(b) <= HeaderBytes {
 		return nil, b

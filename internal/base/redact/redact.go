@@ -12,8 +12,9 @@ import (
 // hidden replaces a secret, as in package net/url.
 const hidden = "xxxxx"
 
-// URL returns a URL, or a list of them, with user names but without passwords. A user without a password is a token,
-// and is hidden too. Text that is not a URL may still contain a password, and is treated the same way.
+// URL returns a URL, or a list of URLs, with each password replaced by "xxxxx". User names stay visible. But a user
+// name without a password serves as a secret token, so it is hidden too. Text that is not a URL may still contain a
+// password, and is treated in the same way.
 func URL(list string) string {
 	schemes := regexp.MustCompile(`[A-Za-z][A-Za-z0-9+.-]*://`).FindAllStringIndex(list, -1)
 	if len(schemes) == 0 {
@@ -34,8 +35,9 @@ func URL(list string) string {
 	return shown.String()
 }
 
-// withoutPassword hides the secret before the last @. A password may itself contain an @, or any other character that
-// is invalid in an address.
+// withoutPassword hides the secret in an address without a scheme: the password in USER:PASSWORD@HOST, or the token in
+// TOKEN@HOST. The secret reaches up to the last @, because a password may itself contain an @, or any other character
+// that is invalid in an address.
 func withoutPassword(address string) string {
 	at := strings.LastIndex(address, "@")
 	if at < 0 {

@@ -98,7 +98,8 @@ func (c *Calendar) parse(line string) error {
 		return errors.New("it matches no time")
 	}
 
-	// For cron, unlike the library, a day or weekday like */2 is no restriction. The library marks that with its star bit.
+	// In cron, a day or weekday that begins with *, like */2, does not count as restricted for the rule above, so both
+	// fields must match. The library counts */2 as restricted. Its star bit makes it require both fields too.
 	const everyHour, star = 1<<24 - 1, 1 << 63
 	if !isWord && (fields[2][0] == '*' || fields[4][0] == '*') {
 		spec.Dom |= star
@@ -115,16 +116,20 @@ func (c *Calendar) parse(line string) error {
 // Zone returns the schedule's time zone.
 func (c Calendar) Zone() *time.Location { return c.zone }
 
-// Next returns the first time after t, in UTC. The times of an interval are its multiples since 1970, so they are the
-// same at every node. A time of a cron line that summer time skips is due when the clocks have changed, and one that
-// occurs twice is due the first time. A line that names every hour simply follows the clocks.
+// Next returns the first time after t at which the schedule is due, in UTC. A schedule with an interval is due at the
+// multiples of the interval since 1970, so its times are the same at every node.
+//
+// A cron line gives local times, which a change to or from summer time can skip or repeat. A skipped time is due at the
+// moment when the clocks change. A repeated time is due only at its first occurrence. Neither rule applies to a line
+// that matches every hour, which is due whenever the local clock matches it.
 func (c Calendar) Next(t time.Time) time.Time {
 	if c.line == nil {
 		sinceLast := (t.Unix()%c.every + c.every) % c.every
 		return time.Unix(t.Unix()-sinceLast+c.every, 0).UTC()
 	}
 
-	// The cron line knows only the readings of a wall clock, so search one period of the zone after the other.
+	// The cron line works on readings of the local clock, written as if they were UTC. A reading can be converted to a
+	// real time only within a period in which the zone has one offset from UTC. So search one period after the other.
 	t = t.UTC()
 	p := c.periodAt(t)
 	for {
@@ -157,14 +162,17 @@ type period struct {
 	end          time.Time // zero: never
 }
 
-// periodAt returns the period of the calendar's zone in which a time lies.
+// periodAt returns the period around t during which the calendar's time zone has one offset from UTC, such as one
+// summer. If the clocks went back at the start of the period, the local times up to repeatsUntil occur for the second
+// time.
 func (c Calendar) periodAt(t time.Time) period {
 	offsetAt := func(t time.Time) time.Duration {
 		_, seconds := t.In(c.zone).Zone()
 		return time.Duration(seconds) * time.Second
 	}
 	start, end := t.In(c.zone).ZoneBounds()
-	if !end.IsZero() && !end.After(t) { // where a rule gives the periods, Go ends the last of a leap year a day early
+	// For years that the zone describes by a recurring rule, Go ends the last period of a leap year one day early.
+	if !end.IsZero() && !end.After(t) {
 		end = end.Add(24 * time.Hour)
 	}
 	offset := offsetAt(t)
@@ -172,8 +180,9 @@ func (c Calendar) periodAt(t time.Time) period {
 	return period{offset: offset, repeatsUntil: start.Add(setBack), end: end.UTC()}
 }
 
-// latest returns the last time that is not after now. That is the first second whose next time is after now, which a
-// binary search finds.
+// latest returns the last time at or before now at which the schedule was due. A calendar can only compute the next due
+// time. So latest uses a binary search to find the earliest second whose next due time is after now, and that second is
+// the result.
 func (c Calendar) latest(now time.Time) time.Time {
 	from := now.AddDate(-gapYearsMax, 0, 0).Unix()
 	nextIsAfterNow := func(second int) bool { return c.Next(time.Unix(from+int64(second), 0)).After(now) }
@@ -181,11 +190,14 @@ func (c Calendar) latest(now time.Time) time.Time {
 	return time.Unix(from+int64(n), 0).UTC()
 }
 
-// Upcoming returns the time that a schedule is to run for next, given the last time that is done. It is due unless it
-// is after now. Of several missed times only the latest is made up.
+// Upcoming returns the due time for which a schedule is to run next. done is the last due time for which it has run. If
+// the result is not after now, the run should start at once. If several due times were missed, only the latest is made
+// up for.
 //
-// A done time may be in the future. If no time comes before it, or it is near and only one does, the schedule waits, so that
-// no time runs twice. Otherwise a clock is or was wrong, and waiting could take years: the schedule starts again from now.
+// done may be in the future, if the clock was set back or the previous owner's clock was fast. The schedule then waits
+// for the due time after done, so that it does not run twice for the same time. It waits if no due time lies between
+// now and done, or if only one does and done is at most skewMax away. Otherwise a clock is or was far off, and waiting
+// could take years, so the schedule starts again from now.
 func (c Calendar) Upcoming(done, now time.Time) time.Time {
 	next := c.Next(done)
 	if !next.After(now) {

@@ -7,13 +7,14 @@ import (
 	"tidemark/events"
 )
 
-// Expired returns the items of a series that keep does not keep. The series is in the order of its making, and so is
-// the result. timeOf returns an item's time, and zone gives the hours, days, weeks (from Monday) and months.
+// Expired returns the items of a series, such as snapshots or backups, that the retention counts in keep do not retain.
+// If all counts are zero, nothing expires. The series must be in the order in which its items were made, and so is the
+// result. timeOf returns an item's time, and zone defines the hours, days, weeks (from Monday) and months.
 //
-// Each count is applied by itself, and an item stays if any count keeps it. A count keeps the newest item of that many
-// periods, and counts only the periods that have one. So neither a pause nor the present time expires anything. "Newest"
-// means made last, whatever the clock said, so the last item always stays. A period counts once, however often a clock
-// returns to it.
+// Each count is applied by itself, and an item stays if any count retains it. A daily count of 7, for example, retains
+// the newest item of each of the last 7 days that have an item. Periods without an item do not count, so nothing
+// expires merely because time passes or the schedule pauses. "Newest" means made last, whatever the clock said, so the
+// last item always stays. A period counts only once, even if the clock was set back into it.
 func Expired[T any](series []T, timeOf func(T) time.Time, keep events.KeepCounts, zone *time.Location) (expired []T) {
 	if keep == (events.KeepCounts{}) {
 		return nil

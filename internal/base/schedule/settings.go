@@ -31,7 +31,7 @@ func Check(name string, s events.ScheduleSettings) error {
 	if err := checkContinuous(s.Backup); err != nil {
 		return err
 	}
-	// An image needs a place for the next snapshot before the oldest goes.
+	// A schedule takes its next snapshot before it removes the oldest, so the retained snapshots must leave room for one.
 	sum := uint64(s.Last) + uint64(s.Hourly) + uint64(s.Daily) + uint64(s.Weekly) + uint64(s.Monthly)
 	if sum >= events.SnapshotsMax {
 		return fault.New(fault.Usage, "the counts to keep add up to %d: the most is %d", sum, events.SnapshotsMax-1)

@@ -21,7 +21,9 @@ type Trees struct {
 	ByRoot map[Root]map[string]events.TreeScheduleSet
 }
 
-// Evolve applies a fact of the stream DIRECTORIES. For a snapshot of the stream, fold its facts into a new value.
+// Evolve applies a fact of the stream DIRECTORIES that sets or removes the schedule of a tree, which is a path with all
+// directories below it. Evolve ignores all other facts, including a snapshot of the stream. For a snapshot, the caller
+// must apply the snapshot's facts to a new Trees.
 func (t *Trees) Evolve(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.TreeScheduleSet:
@@ -50,7 +52,8 @@ func (t *Trees) At(root Root) map[string]events.TreeScheduleSet {
 	return t.ByRoot[root]
 }
 
-// All returns the schedules of all trees, sorted by tree and name. At one path, those of the directory alone come last.
+// All returns all schedules that the site has set for trees of directories, sorted by pool, path and name. At each
+// path, the schedules for only the directory at that path (OfDirectory) come after the schedules for the whole tree.
 func (t *Trees) All() (all []events.TreeScheduleSet) {
 	for _, ofRoot := range t.ByRoot {
 		all = slices.AppendSeq(all, maps.Values(ofRoot))
@@ -67,8 +70,9 @@ func (t *Trees) All() (all []events.TreeScheduleSet) {
 	return all
 }
 
-// For returns the schedules that apply to a directory, by name, or nil if there is none. Of several with one name, that
-// of the nearest tree applies.
+// For returns the schedules that a directory inherits from the trees that contain it, by name, or nil if there are
+// none. A tree is a path with all directories below it. If several trees have a schedule of the same name, the schedule
+// of the innermost tree applies.
 func (t *Trees) For(directory events.DirectoryName) (found map[string]events.TreeScheduleSet) {
 	// Go up from the directory to the pool's root.
 	for root := (Root{DirectoryName: directory}); ; root.Path = path.Dir(root.Path) {
@@ -82,8 +86,9 @@ func (t *Trees) For(directory events.DirectoryName) (found map[string]events.Tre
 	}
 }
 
-// BackupOnly returns the schedules that back up a directory without taking snapshots, by name: its own at this site and,
-// at a replica, those of its trees that make backups.
+// BackupOnly returns the schedules that back up a directory without taking snapshots, by name. They include the
+// schedules that this site has set for that directory alone. If the directory is a replica (role is not master), they
+// also include each schedule that makes backups and is set for a tree of directories that contains the replica.
 func (t *Trees) BackupOnly(directory events.DirectoryName, role events.Role) map[string]events.TreeScheduleSet {
 	found := map[string]events.TreeScheduleSet{}
 	if role != events.Master {

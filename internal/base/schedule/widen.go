@@ -7,8 +7,10 @@ import (
 	"tidemark/events"
 )
 
-// Widen returns s with all the protection that other gives: the higher of each count, and its freezing, backups and
-// verification. The times stay those of s, and so does its repository if it has one.
+// Widen returns the settings s, extended so that they protect data at least as well as the settings other. The result
+// has the higher of each retention count. It freezes guests, makes backups, verifies them and backs up continuously if
+// either schedule does. The due times stay those of s. So do the backup repository and the intervals of verification
+// and continuous backup, where s sets them.
 func Widen(s, other events.ScheduleSettings) events.ScheduleSettings {
 	s.KeepCounts = widenCounts(s.KeepCounts, other.KeepCounts)
 	s.Freeze = s.Freeze || other.Freeze
@@ -38,7 +40,8 @@ func widenCounts(a, b events.KeepCounts) events.KeepCounts {
 	}
 }
 
-// Flags returns the words with which `schedule create` gives these settings.
+// Flags returns the command-line flags and their values with which `schedule create` would make a schedule with these
+// settings. It omits the settings that are zero or empty.
 func Flags(s events.ScheduleSettings) (words []string) {
 	add := func(flag string, value any) {
 		text := fmt.Sprint(value)

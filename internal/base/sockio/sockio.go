@@ -34,7 +34,8 @@ var bypass atomic.Bool //nolint:gochecknoglobals // the scheduler is the process
 // nothing, because its disk I/O keeps the monitor thread awake.
 func BypassScheduler() { bypass.Store(true) }
 
-// plain returns the descriptor of conn, or nil if it is no plain socket, as with TLS.
+// plain returns access to the file descriptor of conn, if conn is a Unix or TCP socket. It returns nil for any other
+// connection, such as one with TLS.
 func plain(conn any) (raw syscall.RawConn) {
 	switch c := conn.(type) {
 	case *net.UnixConn:
@@ -57,7 +58,9 @@ type reader struct {
 	err  error
 }
 
-// From returns a reader of any connection. One goroutine at a time may use it.
+// From returns a reader of conn, which one goroutine at a time may use. If conn is a Unix or TCP socket and the process
+// has called [BypassScheduler], the reader makes raw system calls, which do not wake the Go runtime's monitor thread.
+// Otherwise From returns conn itself.
 func From(conn io.Reader) io.Reader {
 	r := &reader{conn: conn, raw: plain(conn)}
 	if r.raw == nil || !bypass.Load() {
@@ -67,7 +70,9 @@ func From(conn io.Reader) io.Reader {
 	return r
 }
 
-// Read reads without announcing the call, except once after every streakMax reads that found data.
+// Read reads from the socket with a raw system call, which Go's scheduler does not notice, so that the runtime's
+// monitor thread stays asleep. But a process that is never idle needs that thread, to preempt goroutines and to poll
+// other sockets. So after streakMax consecutive reads that found data waiting, Read makes one ordinary read.
 func (r *reader) Read(p []byte) (int, error) {
 	r.streak++
 	if r.streak > streakMax || len(p) == 0 {
@@ -91,7 +96,9 @@ func (r *reader) Read(p []byte) (int, error) {
 	return r.n, nil
 }
 
-// try reads once, and reports false if the socket is empty.
+// try is the callback for [syscall.RawConn.Read]. It reads once into r.into, and stores the result in r.n and r.err. If
+// the socket is empty, try ends the streak of reads that found data, and returns false, so that package net waits for
+// data and calls it again.
 func (r *reader) try(fd uintptr) bool {
 	r.n, r.err = read(fd, r.into)
 	if errors.Is(r.err, syscall.EAGAIN) {
@@ -117,8 +124,10 @@ func To(conn io.Writer) *Writer {
 	return w
 }
 
-// Send writes as much of a short message as a plain socket accepts at once, and returns the rest. It reports no error:
-// the caller gets one when it writes the rest.
+// Send writes as much of a short message as the socket accepts without blocking, and returns the unwritten rest. It
+// writes nothing if the message is longer than sendMax, or if the connection is no plain Unix or TCP socket. Send
+// reports no error: after a failure it returns the whole message, and the caller gets the error when it writes that
+// rest.
 func (w *Writer) Send(message []byte) (rest []byte) {
 	if w.raw == nil || len(message) > sendMax {
 		return message
@@ -130,8 +139,9 @@ func (w *Writer) Send(message []byte) (rest []byte) {
 	return rest
 }
 
-// WriteAll writes all pieces, and blocks if it must. If it need not, it may ignore the connection's deadline. It
-// modifies the list, but not the data.
+// WriteAll writes all pieces to the connection, and blocks until the connection has accepted them. If the socket
+// accepts everything at once, WriteAll may succeed even after the connection's deadline. It modifies the slice of
+// pieces, but not their bytes.
 func (w *Writer) WriteAll(pieces ...[]byte) (err error) {
 	w.left = pieces
 	if w.raw != nil && bypass.Load() {
@@ -144,7 +154,9 @@ func (w *Writer) WriteAll(pieces ...[]byte) (err error) {
 	return err
 }
 
-// try writes once, and removes from left what the socket has accepted.
+// try makes one system call that writes w.left, the unwritten pieces, to the socket without blocking. It removes from
+// w.left the bytes that the socket has accepted, and ignores errors. If the process bypasses Go's scheduler, the call
+// is a raw writev of several pieces. Otherwise it is an ordinary write of the first piece.
 func (w *Writer) try(fd uintptr) {
 	var n int
 	if bypass.Load() {

@@ -48,7 +48,8 @@ func (b *Bounded) Open(name string) (File, error) { return b.add(name, b.FS.Open
 // Create implements [FS]. A new file counts as unsynced, although it is empty.
 func (b *Bounded) Create(name string) (File, error) { return b.add(name, b.FS.Create, 1) }
 
-// add opens a new boundedFile. written is its first count of changes.
+// add opens or creates a file by calling open, and wraps it so that its descriptor can be closed while it is idle.
+// written is the file's initial count of changes: 1 marks the file as needing a sync, and 0 as synced.
 func (b *Bounded) add(name string, open func(string) (File, error), written uint64) (File, error) {
 	f := &boundedFile{fs: b, name: name}
 	f.written.Store(written)
@@ -79,7 +80,9 @@ type boundedFile struct {
 	failed          atomic.Pointer[error] // the first sync error; it is never cleared
 }
 
-// open gives the file a handle, unless it has one.
+// open gives the file a descriptor (its handle) by calling the function open, unless the file has one. To stay within
+// the limit of open descriptors, it first closes those of idle files. If the file was open before and its name now
+// leads to a different file, open returns [ErrGone].
 func (f *boundedFile) open(open func(string) (File, error)) error {
 	f.fs.evict()
 	f.mu.Lock()
@@ -114,7 +117,8 @@ func (f *boundedFile) open(open func(string) (File, error)) error {
 	return nil
 }
 
-// evict closes idle files until another one may be opened, or no more can be closed.
+// evict closes the descriptors of idle files until the number of open descriptors is below the limit, or until no more
+// can be closed.
 func (b *Bounded) evict() {
 	for {
 		b.mu.Lock()
@@ -129,7 +133,8 @@ func (b *Bounded) evict() {
 // closeTries is how many candidates may turn out to be in use before the limit is exceeded.
 const closeTries = 8
 
-// closeOne closes a file that was not used recently, and reports whether it could.
+// closeOne closes the descriptor of one file that was not used recently, and reports whether it has closed one. That
+// file is reopened at its next use.
 func (b *Bounded) closeOne() bool {
 	for range closeTries {
 		f := b.nextVictim()
@@ -143,8 +148,10 @@ func (b *Bounded) closeOne() bool {
 	return false
 }
 
-// nextVictim advances the clock hand, and returns a candidate for closing, or nil. It prefers a file that was not used
-// since the hand last passed it, and one that needs no sync.
+// nextVictim chooses an idle file whose descriptor may be closed, or returns nil if it finds none. It uses the clock
+// algorithm: b.hand cycles through the open files, and a file that was used since the hand last passed it is spared
+// once. A file with unsynced writes is chosen only in the third lap, because it must be synced first. A file whose sync
+// has failed is never chosen.
 func (b *Bounded) nextVictim() *boundedFile {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -168,7 +175,9 @@ func (b *Bounded) nextVictim() *boundedFile {
 	return nil
 }
 
-// tryRelease syncs the file if needed and closes its handle. It reports false if the file is in use or the sync fails.
+// tryRelease closes the file's descriptor, after a sync if the file has unsynced writes, and reports whether it has
+// done so. The descriptor stays open if the file is in use, or if a sync has failed. It also stays open if the file was
+// deleted or replaced, or is being restored after that, because the file could not be reopened by its name.
 func (f *boundedFile) tryRelease() (done bool) {
 	if f.unsynced() && f.Sync() != nil {
 		return false
@@ -187,7 +196,8 @@ func (f *boundedFile) tryRelease() (done bool) {
 	return true
 }
 
-// drop closes the handle. f.mu is held for writing.
+// drop closes the file's descriptor, if it has one, and removes the file from the list of files with a descriptor. It
+// does not sync. The caller holds f.mu for writing.
 func (f *boundedFile) drop() error {
 	if f.handle == nil {
 		return nil
@@ -211,7 +221,8 @@ func (f *boundedFile) drop() error {
 
 func (f *boundedFile) unsynced() bool { return f.written.Load() != f.synced.Load() }
 
-// sync syncs through the handle, which must be open.
+// sync syncs the file, and records that the changes which were complete before the call are durable. Once a sync has
+// failed, every later sync returns that error. The caller holds f.mu, and the file must have a descriptor.
 func (f *boundedFile) sync() error {
 	written := f.written.Load()
 	if err := f.stickyError(f.handle.Sync()); err != nil {
@@ -255,7 +266,8 @@ func (f *boundedFile) markUsed() {
 	}
 }
 
-// change calls do with the handle, and counts that as a change.
+// change calls do to modify the file, after it has reopened the file's descriptor if necessary. It counts the change
+// even if do fails, so that the descriptor is not closed to make room for another before the file is synced.
 func (f *boundedFile) change(do func(File) error) error {
 	handle, err := f.lockHandle()
 	if err != nil {
@@ -326,7 +338,8 @@ func (f *boundedFile) StartWriteback(off, length int64) {
 	}
 }
 
-// AwaitWriteback implements [File].
+// AwaitWriteback waits for the running writeback of a range. Its error counts as a failed sync, which all later syncs
+// return too. A file without a descriptor was synced before the descriptor was closed, so there is nothing to wait for.
 func (f *boundedFile) AwaitWriteback(off, length int64) error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
@@ -336,7 +349,8 @@ func (f *boundedFile) AwaitWriteback(off, length int64) error {
 	return f.stickyError(f.handle.AwaitWriteback(off, length))
 }
 
-// Sync implements [File].
+// Sync makes the file's writes durable. Once a sync has failed, every later call returns that error. A file without a
+// descriptor was synced before the descriptor was closed, so it is not reopened.
 func (f *boundedFile) Sync() error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()

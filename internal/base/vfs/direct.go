@@ -22,9 +22,10 @@ func readDirect(f File, p []byte, off int64) (int, error) {
 	return f.ReadAt(p, off)
 }
 
-// ReadDirect is ReadAt from the disk itself: the page cache neither hides damage from it, nor loses pages to it. It
-// sees all earlier writes, because the system first writes the range back. off and len(p) must be whole pages, and p
-// must be from [DirectBuffer]. Otherwise, and on a file system without direct I/O, it reads through the cache.
+// ReadDirect is like ReadAt, but reads from the disk itself. So a good page in the page cache cannot hide damage on the
+// disk, and the read evicts no cached pages. The read sees all earlier writes, because the system first writes the
+// range back. off and len(p) must be multiples of the page size, and p must come from [DirectBuffer]. Otherwise, and on
+// a file system without direct I/O, ReadDirect reads through the cache.
 func (f *Large) ReadDirect(p []byte, off int64) (int, error) { return f.read(p, off, readDirect) }
 
 // DirectBuffer returns a buffer that begins at a page boundary.
@@ -43,7 +44,8 @@ func (f *boundedFile) readDirect(p []byte, off int64) (int, error) {
 	return readDirect(handle, p, off)
 }
 
-// readDirect opens the file again for each call, so an idle file costs no second descriptor.
+// readDirect reads from the disk itself with O_DIRECT, past the page cache. If that is not possible, it makes an
+// ordinary read. It opens the file again for each call, so that an idle file needs no second descriptor.
 func (f osFile) readDirect(p []byte, off int64) (int, error) {
 	var direct *os.File
 	err := control(f.File, func(fd int) (err error) {

@@ -19,14 +19,19 @@ const commandPread = 0 // IOCB_CMD_PREAD
 // readQueues are apart from those for writes, so that many readers never leave a writer without one.
 var readQueues = queuePool{left: queuesMax} //nolint:gochecknoglobals // they are the process's, like its descriptors
 
-// ReadCached makes those of several reads that the page cache can serve, with two system calls, and sets their Done.
-// It never waits for the disk: it has the system fetch the other ranges all at once, and leaves those reads to the caller,
-// whose own read also reports any error. The buffers of the reads that are not done may have changed.
+// ReadCached tries to serve several reads from the page cache with only two system calls, and sets Done on each read
+// that it has completed. It never waits for the disk. Instead it asks the system to prefetch all ranges that were not
+// cached. The caller must itself make the reads that are not Done, and gets any error then. The buffers of those reads
+// may have been overwritten.
 //
-// It skips files that are not of [Bounded] over [OS], or that have no descriptor at the moment.
+// ReadCached skips the files that were not opened through [Bounded] over [OS], and those that have no descriptor at the
+// moment.
 func ReadCached(reads []Read) { readQueued(&readQueues, reads) }
 
-// readQueued is ReadCached through a queue of the pool. It does nothing if none is available.
+// readQueued submits several reads at once through a Linux AIO queue from pool, with a flag that forbids waiting for
+// the disk. It sets Done on each read that the page cache has served completely, and leaves the other reads to the
+// caller. It tries only the first queueWrites reads. It does nothing if the reads are too few to save system calls, or
+// if no queue is available.
 func readQueued(pool *queuePool, reads []Read) {
 	if len(reads) < submitMin {
 		return
@@ -70,8 +75,9 @@ func readQueued(pool *queuePool, reads []Read) {
 	_ = q.release(pool, err) // after an error no read is marked as done
 }
 
-// read submits the first count requests, which belong to reads. It marks the complete reads as done, and has the system
-// fetch the ranges of the others.
+// read submits the first count of the queue's prepared requests, and waits for their results. The data field of a
+// request is the index of its element in reads. read sets Done on the reads that have got all their bytes, and asks the
+// system to prefetch the ranges of the other submitted reads.
 func (q *aioQueue) read(reads []Read, count int) error {
 	taken := q.submitRequests(count)
 	if err := q.await(taken); err != nil {
@@ -89,8 +95,9 @@ func (q *aioQueue) read(reads []Read, count int) error {
 	return nil
 }
 
-// pin returns the file's descriptor with f.mu locked for reading, unless ok is false. It never waits, so a caller may
-// pin many files in any order.
+// pin returns the file's descriptor, and keeps it open by locking f.mu for reading. The caller must unlock f.mu if ok
+// is true. ok is false if the lock is not available at once, or if the file has no plain descriptor at the moment.
+// Because pin never waits, a caller can pin many files in any order without a deadlock.
 func (f *boundedFile) pin() (fd uintptr, ok bool) {
 	if !f.mu.TryRLock() {
 		return 0, false

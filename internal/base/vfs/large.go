@@ -49,7 +49,9 @@ type parts struct {
 // content. Until then no method uses the filesystem.
 func NewLarge(fsys FS, name string) *Large { return newLarge(fsys, name, &parts{}) }
 
-// OpenLarge opens a file with the given layout. All of its files must exist.
+// OpenLarge opens a large file, which may be split over several underlying files: NAME, NAME.1, NAME.2 and so on.
+// layout gives their number and their capacity, and its zero value means a single file. All underlying files must
+// exist.
 func OpenLarge(fsys FS, name string, layout Layout) (*Large, error) {
 	f := newLarge(fsys, name, &parts{span: int64(layout.Span)})
 	for i := range max(1, int(layout.Files)) {
@@ -75,7 +77,8 @@ func partName(name string, i int) string {
 	return name + "." + strconv.Itoa(i)
 }
 
-// Valid reports whether the layout is valid.
+// Valid reports whether a [Large] can have this layout. The layout must either be zero, which means a single file, or
+// describe a permitted number of files that each hold a whole number of pages (Span).
 func (l Layout) Valid() bool {
 	if l.Span == 0 {
 		return l.Files == 0
@@ -83,7 +86,8 @@ func (l Layout) Valid() bool {
 	return l.Span%pageSize == 0 && l.Span < 1<<62 && l.Files > 0 && l.Files <= largeFilesMax
 }
 
-// Layout returns the current layout.
+// Layout returns how the content is split over underlying files at present. The result is zero if the content is not
+// split.
 func (f *Large) Layout() Layout {
 	p := f.parts.Load()
 	if p.span == 0 {
@@ -104,8 +108,9 @@ func (f *Large) Names() []string {
 // Exists reports whether it has a file: it was opened, or has been written to.
 func (f *Large) Exists() bool { return len(f.parts.Load().files) > 0 }
 
-// Link creates hard links to all underlying files. The links form a Large called name. It fails if another file has taken
-// the name of one, and leaves the links to the caller.
+// Link gives the large file a second name, by creating a hard link to each of its underlying files. It fails if one of
+// those open files was replaced on the disk, because the new link would then lead to the wrong content. After an error,
+// the caller must remove the links that were already created.
 func (f *Large) Link(name string) error {
 	for i, file := range f.parts.Load().files {
 		from := partName(f.name, i)
@@ -120,7 +125,8 @@ func (f *Large) Link(name string) error {
 	return nil
 }
 
-// Linked reports whether the first file has a further hard link, or is still open under one that was deleted.
+// Linked reports whether the content is shared with another name. That is so if the first underlying file has a further
+// hard link, or if this process has the same file open a second time, perhaps through a link that was deleted since.
 func (f *Large) Linked() (bool, error) {
 	if !f.Exists() {
 		return false, nil
@@ -134,7 +140,9 @@ func (f *Large) Linked() (bool, error) {
 // Gap is the bytes [From, To) of a [Large] that lie beyond the end of one of its files.
 type Gap struct{ From, To uint64 }
 
-// Gaps returns the ranges whose reads end with [io.EOF], in order. The last has no end.
+// Gaps returns the ranges of the large file that lie beyond the end of an underlying file, in order. A read of such a
+// range returns [io.EOF]. Each underlying file holds span bytes of the content, but may be shorter than that. The last
+// gap begins at the end of the last file, and reaches to [math.MaxUint64].
 func (f *Large) Gaps() (gaps []Gap, _ error) {
 	p := f.parts.Load()
 	end := uint64(0)
@@ -158,7 +166,9 @@ type piece struct {
 	off, length int64
 }
 
-// first returns the first piece of a range.
+// first returns the first piece of a range of a large file: the underlying file in which the range begins, and the
+// offset and length of the range within that file. Each underlying file holds p.span bytes, and a span of zero means a
+// single file of any size. The piece's file is nil if that file does not exist yet.
 func (p *parts) first(off, length int64) piece {
 	i := int64(0)
 	out := piece{off: off, length: length}
@@ -173,7 +183,8 @@ func (p *parts) first(off, length int64) piece {
 	return out
 }
 
-// each calls do for each piece of a range whose file exists.
+// each splits a range into pieces that each lie in one underlying file, and calls do for every piece whose file exists.
+// It stops at the first error.
 func (f *Large) each(off, length int64, do func(piece) error) error {
 	p := f.parts.Load()
 	for length > 0 {
@@ -192,7 +203,8 @@ func (f *Large) each(off, length int64, do func(piece) error) error {
 // ReadAt implements [io.ReaderAt].
 func (f *Large) ReadAt(p []byte, off int64) (int, error) { return f.read(p, off, File.ReadAt) }
 
-// read fills p by calling readAt for each file that has a part of it.
+// read fills p from the offset off, by calling readAt for each underlying file that holds a part of the range. It
+// returns [io.EOF] where such a file does not exist.
 func (f *Large) read(p []byte, off int64, readAt func(File, []byte, int64) (int, error)) (n int, err error) {
 	for all := f.parts.Load(); err == nil && n < len(p); {
 		part := all.first(off+int64(n), int64(len(p)-n))
@@ -206,7 +218,8 @@ func (f *Large) read(p []byte, off int64, readAt func(File, []byte, int64) (int,
 	return n, err
 }
 
-// WriteAt implements [io.WriterAt].
+// WriteAt implements [io.WriterAt]. It divides the write among the underlying files, and creates those that are
+// missing. If the only file cannot grow large enough, WriteAt adds a second file and repeats the write.
 func (f *Large) WriteAt(p []byte, off int64) (n int, err error) {
 	for n < len(p) {
 		part, err := f.firstForWrite(off+int64(n), int64(len(p)-n))
@@ -226,7 +239,9 @@ func (f *Large) WriteAt(p []byte, off int64) (n int, err error) {
 	return n, nil
 }
 
-// WriteVector writes pieces of data as [File] does.
+// WriteVector writes pieces of data contiguously from the offset off. If the whole range lies in one existing
+// underlying file, that file gets all pieces at once. Otherwise, or if that file turns out to be unable to grow large
+// enough, the pieces are written one by one.
 func (f *Large) WriteVector(pieces [][]byte, off int64) error {
 	length := int64(0)
 	for _, p := range pieces {
@@ -248,7 +263,8 @@ func (f *Large) WriteVector(pieces [][]byte, off int64) error {
 	return nil
 }
 
-// ZeroRange makes a range read as zeroes as [File] does.
+// ZeroRange makes a range read as zeroes, and keeps space allocated for it. It creates the underlying files that are
+// missing. If the only file cannot grow large enough, ZeroRange adds a second file and tries again.
 func (f *Large) ZeroRange(off, length int64) error {
 	for length > 0 {
 		part, err := f.firstForWrite(off, length)
@@ -287,8 +303,8 @@ func (f *Large) AwaitWriteback(off, length int64) error {
 	return f.each(off, length, func(p piece) error { return p.file.AwaitWriteback(p.off, p.length) })
 }
 
-// Sync makes all writes durable, except for the names of added files: see [Large]. After an error it is unknown which
-// writes are durable.
+// Sync makes the content of all underlying files durable. It does not make the names of newly created files durable,
+// which [Large.SyncNames] does. After an error, it is unknown which writes are durable.
 func (f *Large) Sync() error {
 	for _, file := range f.parts.Load().files {
 		if err := file.Sync(); err != nil {
@@ -310,7 +326,9 @@ func (f *Large) Close() error {
 	return errors.Join(errs...)
 }
 
-// firstForWrite returns the first piece of a range, and creates its file if needed.
+// firstForWrite returns the first piece of a range that is about to be written: the part that lies in the underlying
+// file where the range begins. If that file does not exist yet, firstForWrite creates it, and all missing files before
+// it. Each file holds span bytes, and a span of zero means a single file.
 func (f *Large) firstForWrite(off, length int64) (piece, error) {
 	p := f.parts.Load()
 	part := p.first(off, length)
@@ -327,7 +345,8 @@ func (f *Large) firstForWrite(off, length int64) (piece, error) {
 	return f.parts.Load().first(off, length), nil
 }
 
-// extend adds files until there are count of them.
+// extend creates further underlying files until the large file has count of them. It returns [ErrTooLarge] if count
+// exceeds largeFilesMax.
 func (f *Large) extend(count int) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -348,8 +367,10 @@ func (f *Large) extend(count int) error {
 	return nil
 }
 
-// splitIfTooLarge handles the error of a write. If f is a single file that cannot grow, it adds a second file, and
-// returns again = true: the caller must repeat the write.
+// splitIfTooLarge handles err, the result of a write. If the write failed because the only underlying file cannot grow
+// that large, splitIfTooLarge adds a second file, and returns again = true: the caller must repeat the write. The
+// largest possible file size then becomes the span, the number of bytes that each underlying file holds. In all other
+// cases, again is false, and the returned error is either err or the reason why no file could be added.
 func (f *Large) splitIfTooLarge(err error) (again bool, _ error) {
 	if !errors.Is(err, ErrTooLarge) {
 		return false, err
@@ -377,7 +398,7 @@ func (f *Large) splitIfTooLarge(err error) (again bool, _ error) {
 		return false, errors.Join(fmt.Errorf("find the largest file size for %s: %w", f.name, err), second.Close())
 	}
 
-	span = max(span, size/pageSize*pageSize) // a limit may have been lowered
+	span = max(span, size/pageSize*pageSize) // the first file may have grown under a higher size limit
 	// What the first file has beyond the span, less than a page, is copied to the second.
 	if rest := make([]byte, max(0, size-span)); len(rest) > 0 {
 		if _, err = first.ReadAt(rest, span); err == nil {
@@ -469,8 +490,10 @@ func (e *sizeLimitError) Error() string {
 // Is matches [syscall.ENOSPC].
 func (*sizeLimitError) Is(target error) bool { return target == syscall.ENOSPC }
 
-// checkSizeLimit returns a [*sizeLimitError] if a write was too large because of the process's limit, and splitting the
-// file would not help.
+// checkSizeLimit is called after a write has failed as too large. It returns a [*sizeLimitError] if the cause is the
+// file size limit of the process, and splitting the content over more files would not help. Content that is split
+// already needs a limit of at least its span, the fixed capacity of each file. A single file needs a limit of at least
+// its present size, and of at least spanMin, the smallest capacity that a split may choose.
 func (f *Large) checkSizeLimit() error {
 	p := f.parts.Load()
 	limit := f.sizeLimit()

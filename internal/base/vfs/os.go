@@ -84,6 +84,8 @@ func (osFS) Lock(name string) (io.Closer, error) {
 	return lockFile(name, os.O_RDWR|os.O_CREATE, unix.LOCK_EX)
 }
 
+// lockFile opens a file with flags, and locks it with flock. kind is LOCK_EX or LOCK_SH. lockFile does not wait, but
+// returns [ErrLocked] if a conflicting lock is held. Closing the result releases the lock.
 func lockFile(name string, flags, kind int) (io.Closer, error) {
 	f, err := os.OpenFile(name, flags, fileMode)
 	if err != nil {
@@ -134,7 +136,8 @@ func (f osFile) PunchHole(off, length int64) error {
 	if !errors.Is(err, ErrTooLarge) && !errors.Is(err, unix.EOPNOTSUPP) {
 		return err
 	}
-	// The system rejects a range beyond the largest possible file, although there is nothing to punch.
+	// Limit the range to the file's size. The system rejects a range that reaches beyond the largest possible file,
+	// although there is nothing to punch there.
 	size, sizeErr := f.Size()
 	if sizeErr != nil {
 		return sizeErr
@@ -175,7 +178,9 @@ func (f osFile) erase(off, end int64) error {
 	return nil
 }
 
-// eraseSectors overwrites with zeroes each run of sectors in which content, read at off, is not all zero.
+// eraseSectors makes a range of a file read as zeroes. content is what the file now holds at the offset off. Only the
+// sectors that are not all zero are overwritten, because the others may be holes, and a write into a hole would take
+// space. Adjacent sectors are overwritten together.
 func eraseSectors(f io.WriterAt, content []byte, off int64) error {
 	const sector = 512
 	var zeroes [sector]byte
@@ -198,7 +203,8 @@ func (f osFile) punch(off, length int64) error {
 	return f.fallocate(unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, length)
 }
 
-// ZeroRange implements [File]. It falls back on slower ways where the file system lacks the faster ones.
+// ZeroRange makes a range read as zeroes, and keeps space allocated for it. It uses the fastest way that the file
+// system supports: one fallocate call, or else a punched hole that is allocated again, or else writes of zeroes.
 func (f osFile) ZeroRange(off, length int64) error {
 	err := f.fallocate(unix.FALLOC_FL_ZERO_RANGE, off, length)
 	if !errors.Is(err, unix.EOPNOTSUPP) {
@@ -262,8 +268,9 @@ func writeZeroes(f io.WriterAt, off, length int64) error {
 	return nil
 }
 
-// SyncData is [File.Sync] without the metadata that is not needed to read the data back, such as the modification time.
-// Unless blocks were allocated, it does not wait for the file system's own journal.
+// SyncData makes a file's data durable with fdatasync, which skips the metadata that is not needed to read the data
+// back, such as the modification time. So unless blocks were allocated, it does not wait for the file system's own
+// journal. A file that does not come directly from [OS] gets an ordinary [File.Sync].
 func SyncData(f File) error {
 	plain, ok := f.(osFile)
 	if !ok {
@@ -290,8 +297,9 @@ func isTooManyFiles(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
 }
 
-// AllocateAhead gives a file on ext4 the space for later appends, without changing its size or content. The sync of such
-// an append then need not write a bitmap and a group descriptor. It is only a hint, so it reports no error.
+// AllocateAhead allocates space for later appends to a file on ext4, without changing the file's size or content. The
+// sync of such an append is then cheaper, because ext4 need not write its records of free blocks (a bitmap and a group
+// descriptor). It does nothing on other file systems. It is only an optimization, so it reports no error.
 func AllocateAhead(name string, off, length int64) {
 	var stat unix.Statfs_t
 	if unix.Statfs(name, &stat) != nil || stat.Type != unix.EXT4_SUPER_MAGIC {

@@ -13,7 +13,8 @@ import (
 // us after 32 KiB, 7 us after 128 KiB and 70 us after 4 MiB. Long writes gain nothing from longer calls.
 const writeBytes = 32 << 10
 
-// WriteAt implements [File].
+// WriteAt implements [File]. It splits a long write into system calls that end at the multiples of writeBytes. A longer
+// call would create larger pages in the page cache, which make later small writes slow.
 func (f osFile) WriteAt(p []byte, off int64) (n int, err error) {
 	for err == nil && n < len(p) {
 		var some int
@@ -32,8 +33,10 @@ func (f osFile) WriteVector(pieces [][]byte, off int64) error {
 	return eachCall(pieces, off, f.writeCall)
 }
 
-// eachCall splits a write into system calls, at multiples of writeBytes and after vectorMax pieces, and calls write for
-// each. No call and no piece is empty.
+// eachCall divides a write of pieces, which are contiguous from the file offset off, into system calls. For each system
+// call, it calls write with that call's pieces and offset. A call ends at every file offset that is a multiple of
+// writeBytes, and after vectorMax pieces. No call is empty or has an empty piece. write must not keep the slice of
+// pieces, which is reused.
 func eachCall(pieces [][]byte, off int64, write func(call [][]byte, off int64) error) error {
 	if len(pieces) == 1 && len(pieces[0]) > 0 && len(pieces[0]) <= callBytes(off) {
 		return write(pieces, off)
@@ -82,7 +85,8 @@ func (f osFile) writeCall(pieces [][]byte, off int64) error {
 	return f.writeRest(pieces, off, n)
 }
 
-// writeRest writes the data after the first n bytes of pieces. That reveals the error that caused a short write.
+// writeRest completes a write of pieces at the offset off, of which the system has written only the first n bytes. It
+// writes the rest with ordinary calls. A short write does not report its cause, so these calls also reveal any error.
 func (f osFile) writeRest(pieces [][]byte, off int64, n int) error {
 	for _, p := range pieces {
 		if n < len(p) {
@@ -101,7 +105,8 @@ func (f osFile) StartWriteback(off, length int64) {
 	_ = f.syncRange(off, length, unix.SYNC_FILE_RANGE_WRITE)
 }
 
-// AwaitWriteback implements [File]. If the system lacks the call, Sync does all the work.
+// AwaitWriteback waits for the running writeback of a range. If the system does not support sync_file_range for the
+// file, AwaitWriteback returns nil, and the next Sync does all the writing.
 func (f osFile) AwaitWriteback(off, length int64) error {
 	err := f.syncRange(off, length, unix.SYNC_FILE_RANGE_WAIT_BEFORE)
 	if err == nil || errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.ESPIPE) {

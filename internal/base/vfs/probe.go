@@ -69,8 +69,9 @@ func CopiesOnWrite(dir string) bool {
 // probeBytes is the size of the probe's file, of which it writes only one page.
 const probeBytes = 1 << 20
 
-// Probe tries each [Feature] on a file that it creates and removes. Nothing else may use that name, or the name with
-// ".link" appended. After an error, such as a full disk, the traits are incomplete.
+// Probe finds out which file system a folder is on, and which of the features that the store uses it lacks. It tries
+// each [Feature] on a temporary file called name, which it creates in that folder and removes again. Nothing else may
+// use that name, or the name with ".link" appended. After an error, such as a full disk, the result is incomplete.
 func Probe(name string) (t Traits, err error) {
 	dir := filepath.Dir(name)
 	link := name + ".link"
@@ -139,7 +140,7 @@ func (f osFile) tryPunch() error {
 	return f.punch(0, probeBytes)
 }
 
-// tryMap maps the file as the metadata store does.
+// tryMap tests whether the file can be mapped into memory, shared and read-only, as bbolt maps a store's metadata.
 func (f osFile) tryMap() error {
 	return control(f.File, func(fd int) error {
 		mapped, err := unix.Mmap(fd, 0, probeBytes, unix.PROT_READ, unix.MAP_SHARED)

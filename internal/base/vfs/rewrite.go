@@ -22,10 +22,13 @@ const (
 // ErrGone is returned for a file that has neither its name nor a descriptor.
 var ErrGone = errors.New("it was deleted or replaced while it had no open descriptor")
 
-// Rewrite durably copies the file from its descriptor to a new file of its name, and continues with that one. Reads and
-// writes go on meanwhile. vacate is called just before the new file takes the name, to save whatever has it. After an
-// error the file is as it was. A file that is closed meanwhile is no error. Calls must not be concurrent.
-// wrote is called with the size of each piece that was copied, and its error ends the copying.
+// Rewrite restores an open file that was deleted or replaced on the disk. It copies the content from the open
+// descriptor to a new file, durably gives the new file the original name, and switches the file's users to it. Reads
+// and writes go on meanwhile. Calls must not be concurrent.
+//
+// wrote is called with the size of each piece that was copied, and its error ends the copying. vacate is called just
+// before the new file takes the name, so that the caller can save any other file that has the name. If the copying or
+// the renaming fails, the open file is as it was. It is no error if the file is closed meanwhile.
 func (t Tracked) Rewrite(wrote func(bytes int) error, vacate func() error) (err error) {
 	f := t.f
 	fsys := f.fs.FS
@@ -56,6 +59,8 @@ func (t Tracked) Rewrite(wrote func(bytes int) error, vacate func() error) (err 
 	return err
 }
 
+// install renames a complete temporary file to name. It first calls vacate, which saves any other file that has that
+// name.
 func install(fsys FS, temporary, name string, vacate func() error) error {
 	if err := vacate(); err != nil {
 		return err
@@ -63,7 +68,9 @@ func install(fsys FS, temporary, name string, vacate func() error) error {
 	return fsys.Rename(temporary, name)
 }
 
-// beginMirror makes m the file's handle, around the present one. It reopens the file if that has no handle.
+// beginMirror begins the copying of an open file to a new file, m.to. It wraps the file's handle in m, which repeats
+// every later change in the new file. If the file has no descriptor at present, beginMirror reopens it first, and
+// returns [ErrGone] if the file no longer exists under its name.
 func (f *boundedFile) beginMirror(m *mirror) error {
 	for {
 		f.mu.Lock()
@@ -86,7 +93,9 @@ func (f *boundedFile) beginMirror(m *mirror) error {
 	}
 }
 
-// fill copies the content to the mirror's new file.
+// fill copies the content of an open file (m.File) to the new file that is to replace it (m.to), one chunk at a time,
+// and syncs the new file. m repeats concurrent writes in the new file, so the chunks that were copied stay current.
+// wrote is called with the size of each chunk, and its error ends the copying.
 func (f *boundedFile) fill(m *mirror, wrote func(bytes int) error) error {
 	buffer := make([]byte, rewriteChunk)
 	var off int64
@@ -103,7 +112,7 @@ func (f *boundedFile) fill(m *mirror, wrote func(bytes int) error) error {
 			return err
 		}
 		if copied == 0 {
-			return m.to.Sync() // while the users go on, so that endMirror has little left to sync under the lock
+			return m.to.Sync() // without the lock, so that the final sync, which blocks the file's users, has little to do
 		}
 		if err := wrote(copied); err != nil {
 			return err
@@ -112,8 +121,10 @@ func (f *boundedFile) fill(m *mirror, wrote func(bytes int) error) error {
 	}
 }
 
-// endMirror makes the new file the handle if it is whole, and commit succeeds. Otherwise the old one stays. err is the
-// result of fill.
+// endMirror ends the copying of an open file (m.File) to the new file that is to replace it (m.to). err is the result
+// of the copying. If the copying and all writes that m has repeated in the new file have succeeded, endMirror syncs the
+// new file, calls commit to give it the file's name, and makes it the file's handle. After any error, the old file
+// stays the handle.
 func (f *boundedFile) endMirror(m *mirror, err error, commit func() error) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -140,8 +151,9 @@ func (f *boundedFile) endMirror(m *mirror, err error, commit func() error) error
 	return nil
 }
 
-// copyChunk copies the next data at or after off, and returns where to continue. It leaves holes as they are. At the
-// end of the data it copies nothing, and gives the new file its size.
+// copyChunk copies the next chunk of data at or after the offset off from one file to another, through buffer. It skips
+// holes, so that they stay holes. It returns the offset at which to continue, and the number of bytes that it copied.
+// When no data is left, it gives the destination the size of the source, and copied is zero.
 func copyChunk(to, from File, off int64, buffer []byte) (next int64, copied int, err error) {
 	size, err := from.Size()
 	if err != nil {
@@ -159,7 +171,8 @@ func copyChunk(to, from File, off int64, buffer []byte) (next int64, copied int,
 	return off + int64(len(chunk)), len(chunk), err
 }
 
-// nextData returns the first range at or after off that may have data. It begins at size if there is none.
+// nextData returns the first range of a file at or after off that is not a hole. size is the file's size, and both
+// results equal size if only a hole is left. If holes cannot be detected, the range is the whole rest of the file.
 func nextData(f File, off, size int64) (from, to int64) {
 	seeker, ok := f.(io.Seeker)
 	if !ok {
@@ -186,8 +199,9 @@ type mirror struct {
 	failed atomic.Pointer[error]
 }
 
-// both makes a change in the old and in the new file. It returns only the old file's error, and records either one as a
-// failure of the rewriting.
+// both applies a change to a file that is being copied (m.File), and to the new copy (m.to). It returns only the error
+// of the original file, so that a failing copy does not disturb the file's users. An error in either file is recorded
+// in m.failed, which keeps the copy from replacing the original.
 func (m *mirror) both(change func(File) error) error {
 	err := change(m.File)
 	if failed := errors.Join(err, change(m.to)); failed != nil {
@@ -224,7 +238,10 @@ func (m *mirror) ZeroRange(off, length int64) error {
 	return m.both(func(f File) error { return f.ZeroRange(off, length) })
 }
 
-// RewriteIdle is [Tracked.Rewrite] for a file that nothing changes meanwhile. The caller opens the new file itself.
+// RewriteIdle restores an open file that was deleted or replaced on the disk, and that nothing changes during the call.
+// It durably copies the content from the open descriptor from to a new file called name. vacate is called just before
+// the new file takes the name, so that the caller can save any other file that has the name. The caller must open the
+// new file itself.
 func RewriteIdle(fsys FS, name string, from *os.File, vacate func() error) error {
 	temporary := name + rewriteSuffix
 	buffer := make([]byte, rewriteChunk)

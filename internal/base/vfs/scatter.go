@@ -21,7 +21,8 @@ type scatterer interface {
 	writeScattered(writes []Write) error
 }
 
-// writeScattered makes writes that do not overlap. After an error any of them may have been made.
+// writeScattered performs several writes to a file, as one batch if the file supports that, and otherwise one by one.
+// The writes must not overlap. After an error, any of them may have been performed.
 func writeScattered(f File, writes []Write) error {
 	if s, ok := f.(scatterer); ok {
 		return s.writeScattered(writes)
@@ -53,8 +54,9 @@ func (f *boundedFile) writeScattered(writes []Write) error {
 	return f.change(func(handle File) error { return writeScattered(handle, writes) })
 }
 
-// WriteScattered makes writes that do not overlap, batching system calls where possible. After an error or a crash, any
-// of them may have been made.
+// WriteScattered performs several writes, which must not overlap. If the content is in a single underlying file (span
+// is zero), it batches them into fewer system calls. After an error or a crash, any of the writes may have been
+// performed.
 func (f *Large) WriteScattered(writes []Write) error {
 	if p := f.parts.Load(); p.span == 0 && len(p.files) == 1 {
 		if err := writeScattered(p.files[0], writes); !errors.Is(err, ErrTooLarge) {
@@ -121,7 +123,8 @@ type queuePool struct {
 
 var queues = queuePool{left: queuesMax} //nolint:gochecknoglobals // they are the process's, like its descriptors
 
-// take returns a queue, or nil if none is available.
+// take returns an idle Linux AIO queue, or creates a new queue if the pool may still do so. It returns nil if the pool
+// has used up its attempts to create one (p.left), or if the system refuses.
 func (p *queuePool) take() *aioQueue {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -149,7 +152,8 @@ func (p *queuePool) put(q *aioQueue) {
 
 func (f osFile) writeScattered(writes []Write) error { return f.writeQueued(&queues, writes) }
 
-// writeQueued makes the writes through a queue of the pool, or one by one if no queue is available.
+// writeQueued performs several writes to the file with few system calls, by submitting up to queueWrites of them at a
+// time to a Linux AIO queue from pool. If no queue is available, it performs the writes one by one.
 func (f osFile) writeQueued(pool *queuePool, writes []Write) error {
 	q := pool.take()
 	if q == nil {
@@ -175,7 +179,8 @@ func (f osFile) writeQueued(pool *queuePool, writes []Write) error {
 // errGetEvents means that the results of a queue's requests could not be fetched.
 var errGetEvents = errors.New("io_getevents")
 
-// release returns the queue to the pool, unless its next user might receive stale results.
+// release returns the queue to the pool after a use that ended with err, and returns err. If the results of the queue's
+// requests could not be fetched, the queue is abandoned instead, because its next user might receive those old results.
 func (q *aioQueue) release(pool *queuePool, err error) error {
 	if !errors.Is(err, errGetEvents) {
 		pool.put(q)
@@ -183,8 +188,9 @@ func (q *aioQueue) release(pool *queuePool, err error) error {
 	return err
 }
 
-// flush submits the collected calls, and waits for them. Calls that the system rejects or completes only in part are
-// finished with ordinary writes, which report the error.
+// flush performs the writes that were collected in q.calls, waits for them, and empties the queue. It submits them to
+// Linux AIO together, unless they are too few to save system calls. A write that was not submitted, or that the system
+// has completed only in part, is finished with ordinary system calls, which report any error.
 func (q *aioQueue) flush(f osFile) error {
 	defer q.reset()
 	taken := 0
@@ -211,7 +217,9 @@ func (q *aioQueue) flush(f osFile) error {
 	return writeEach(f, q.calls[taken:])
 }
 
-// submit submits the calls, and returns how many of them the system accepted, counted from the first.
+// submit submits the writes that were collected in q.calls to Linux AIO, for the file descriptor fd. It returns how
+// many writes the system has accepted, which are always the first ones. q.pieces holds the data of all these writes, in
+// order.
 func (q *aioQueue) submit(fd int) int {
 	for _, p := range q.pieces {
 		vector := unix.Iovec{Base: &p[0]}
@@ -233,7 +241,8 @@ func (q *aioQueue) submit(fd int) int {
 	return q.submitRequests(len(q.calls))
 }
 
-// submitRequests is submit for the first count requests.
+// submitRequests passes the first count of the queue's prepared requests to io_submit. It returns how many requests the
+// system has accepted, which are always the first ones. After an error it returns zero.
 func (q *aioQueue) submitRequests(count int) int {
 	for i := range count {
 		q.pointers[i] = &q.requests[i]
@@ -245,7 +254,8 @@ func (q *aioQueue) submitRequests(count int) int {
 	return int(taken)
 }
 
-// await fetches the results of count submitted calls.
+// await waits until count submitted requests have completed, and stores their results in q.results. It fails only if
+// the results cannot be fetched, and not if a request has failed.
 func (q *aioQueue) await(count int) error {
 	for have := 0; have < count; {
 		want := uintptr(count - have)

@@ -42,7 +42,8 @@ type Tracker struct {
 	open map[*boundedFile]struct{}
 }
 
-// Track wraps a filesystem. If that is a Tracker, it does not see the files of the new one.
+// Track returns a [Tracker] on top of fsys, which remembers the files that are opened through it. If fsys is itself a
+// Tracker, the new Tracker wraps the filesystem below fsys, so that each file belongs to only one Tracker.
 func Track(fsys FS) *Tracker {
 	if other, ok := fsys.(*Tracker); ok {
 		fsys = other.FS
@@ -97,7 +98,9 @@ func (t Tracked) Name() string { return t.f.name }
 // Detached is [Detached] for the file, also if it has no descriptor at present.
 func (t Tracked) Detached() bool { return t.f.detachedFrom(t.f.name) }
 
-// detachedFrom reports whether a name no longer leads to this file. Without a handle it compares the id of the last one.
+// detachedFrom reports whether name no longer leads to this file, because the name was deleted or now belongs to
+// another file. If the file's descriptor is closed for the moment, detachedFrom compares the device and inode that the
+// last descriptor had.
 func (f *boundedFile) detachedFrom(name string) bool {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
@@ -130,7 +133,7 @@ func idOf(handle File) fileID {
 	return fileID{}
 }
 
-// countHolder changes the number of handles that a file has.
+// countHolder adds change to the number of descriptors that are open for one file on the disk, under any of its names.
 func (b *Bounded) countHolder(id fileID, change int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -140,7 +143,8 @@ func (b *Bounded) countHolder(id fileID, change int) {
 	}
 }
 
-// heldElsewhere reports whether another user of the filesystem has a handle of the same file.
+// heldElsewhere reports whether the same file on the disk has another open descriptor in the [Bounded] filesystem, for
+// example through a hard link. It reports false if the file's device and inode are unknown.
 func (f *boundedFile) heldElsewhere() bool {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
@@ -165,7 +169,8 @@ func (t Tracked) Allocated() uint64 {
 	return 0
 }
 
-// descriptor returns the file that has the content, or nil if there is no handle. f.mu is held.
+// descriptor returns the underlying open file, or nil if the descriptor is closed at present. While the file is being
+// copied to a new file, the result is the original. The caller holds f.mu.
 func (f *boundedFile) descriptor() File {
 	if m, ok := f.handle.(*mirror); ok {
 		return m.File

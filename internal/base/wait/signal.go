@@ -68,14 +68,16 @@ type Poller struct {
 // Poller returns a poller for the signal. Call it before the first check.
 func (s *Signal) Poller() *Poller { return &Poller{s, s.Watch()} }
 
-// Next waits until the next check is due: for d, rounded up as by [Until]. If settled is true, it also waits until the
-// signal has fired since the last check began. Pass true if that check found nothing that time alone can change. Next
-// reports false if ctx ends first.
+// Next waits until the caller's next periodic check is due, and reports false if ctx ends first. It waits for d,
+// rounded up as by [Until]. If settled is true, it also waits until the poller's signal has announced a change since
+// the last check began. Pass true if the last check found nothing that can change merely because time passes.
 func (p *Poller) Next(ctx context.Context, d time.Duration, settled bool) bool {
 	return p.NextOr(ctx, d, settled, nil)
 }
 
-// NextOr is Next, but returns at once when sooner is closed.
+// NextOr waits until the caller's next periodic check is due, and reports false if ctx has ended. It waits for d. If
+// settled is true, the last check left nothing to do, so NextOr also waits until the poller's signal has announced a
+// change since that check began. Both waits end at once when sooner is closed. sooner may be nil.
 func (p *Poller) NextOr(ctx context.Context, d time.Duration, settled bool, sooner <-chan struct{}) bool {
 	select {
 	case <-After(d):

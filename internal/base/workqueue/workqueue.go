@@ -48,7 +48,9 @@ func (q *Queue[R]) Push(r R) {
 	q.wake()
 }
 
-// wake wakes or starts one more goroutine, unless one is already being woken. The caller holds mu.
+// wake gets one more goroutine to serve the queue: it wakes an idle goroutine, or starts a new one if the limit allows.
+// It does nothing while a goroutine is already being woken, because that goroutine will wake the next one if requests
+// remain. The caller holds q.mu.
 func (q *Queue[R]) wake() {
 	switch {
 	case q.waking:
@@ -62,7 +64,9 @@ func (q *Queue[R]) wake() {
 	}
 }
 
-// loop serves requests until Close.
+// loop is one of the queue's goroutines. It serves requests until the queue is closed and empty. Whenever it takes a
+// request and others remain, it first wakes another goroutine, because serving the request may block. The waiting
+// requests are q.queue[q.next:].
 func (q *Queue[R]) loop() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
