@@ -49,7 +49,8 @@ type goal struct {
 	decided time.Time
 }
 
-// tune sets a new goal after each collection, until ctx ends.
+// tune chooses, after each garbage collection, the heap size at which the next collection is due, until ctx ends. g is
+// the initial goal, and set applies a goal as a value of GOGC.
 func tune(ctx context.Context, g goal, set func(percent int) int, idle *idler) {
 	for {
 		idle.awaitCollection(ctx)
@@ -64,7 +65,9 @@ func tune(ctx context.Context, g goal, set func(percent int) int, idle *idler) {
 	}
 }
 
-// next returns the goal after a collection that has left live bytes.
+// next returns the heap size at which to collect again, after a collection that has left live bytes in use. That is
+// twice the live bytes, or the previous goal g if that is larger. The previous goal decays by half every
+// halvingInterval.
 func (g goal) next(now time.Time, live float64) goal {
 	live = max(live, liveMin)
 	halvings := now.Sub(g.decided).Seconds() / halvingInterval.Seconds()

@@ -31,7 +31,9 @@ type sinceRelease struct {
 	freed      bool   // data was dropped that may be large
 }
 
-// due reports whether an idle process should collect, and return its free memory.
+// due reports whether an idle process should collect garbage now, and return its free memory to the system. The pause
+// between two such collections grows with the bytes that a collection must scan. It is shorter if the heap has grown,
+// and ends at once if the process has dropped data that may be large.
 func (s sinceRelease) due() bool {
 	postponed := min(max(time.Duration(s.scan/scanPerMinute)*time.Minute, postponeMin), postponeMax)
 	grown := s.inUse >= s.left+max(s.left/growthPart, growthMin)
@@ -48,7 +50,9 @@ type idler struct {
 	freedSince <-chan struct{} // from freed
 }
 
-// awaitCollection returns after the next collection, or when ctx ends.
+// awaitCollection returns after the next garbage collection, or when ctx ends. If no collection comes within
+// idleTimeout, the process counts as idle. The runtime's periodic collection is then suspended, and the idler itself
+// decides when to collect and to return free memory to the system.
 func (i *idler) awaitCollection(ctx context.Context) {
 	collected := nextCollection()
 	if !timesOut(ctx, collected, idleTimeout) {
@@ -63,7 +67,8 @@ func (i *idler) awaitCollection(ctx context.Context) {
 	})
 }
 
-// releaseIfDue returns free memory to the system if that is due, and reports whether it was.
+// releaseIfDue collects garbage and returns free memory to the system, if it is time for that, and reports whether it
+// did. It notes the heap's size afterwards, from which the time of the next release is computed.
 func (i *idler) releaseIfDue(now time.Time) bool {
 	since := sinceRelease{
 		passed: now.Sub(i.released), scan: i.scan, left: i.left, inUse: uint64(memory.InUse()), freed: wait.Fired(i.freedSince),
@@ -85,8 +90,9 @@ func release() {
 	debug.FreeOSMemory()
 }
 
-// withoutPeriodicGC replaces GOGC by a memory limit while wait runs. A collection still begins when the heap has grown
-// to about its goal, but the runtime forces no periodic one while GOGC is off.
+// withoutPeriodicGC calls wait, and meanwhile suspends the garbage collection that the runtime forces every two
+// minutes. The runtime forces none while GOGC is off. A memory limit takes the place of GOGC, so that a collection
+// still begins when the heap has grown to about its goal.
 func withoutPeriodicGC(wait func()) {
 	goal := readMetric("/gc/heap/goal:bytes")
 	headroom := goal - min(goal, readMetric("/memory/classes/heap/objects:bytes"))

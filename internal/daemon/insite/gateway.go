@@ -45,7 +45,9 @@ type Gateway struct {
 	apart atomic.Pointer[string] // why it stays out of the site's process
 }
 
-// Run serves in the site's process while that is possible, and otherwise in this one, until ctx ends.
+// Run keeps the gateway serving its NBD clients until ctx ends. Whenever possible, it hands that work to the process of
+// the site at the same host, where it is faster. Otherwise it serves in the gateway's own process. A period in the
+// site's process is called a stay.
 func (g *Gateway) Run(ctx context.Context) error {
 	defer g.Offer.Close()
 	program, err := thisProgram()
@@ -87,7 +89,9 @@ func (g *Gateway) Run(ctx context.Context) error {
 	}
 }
 
-// accept delivers the connections of sites that are this program.
+// accept accepts connections from the site's process, and sends them to the channel sites. A site's first message
+// identifies its program file and working directory. If that identity differs from program, which is the gateway's own,
+// the gateway stays in its own process until it is restarted.
 func (g *Gateway) accept(ctx context.Context, program string, sites chan<- *net.UnixConn) {
 	for {
 		conn, err := g.Offer.Accept()
@@ -119,7 +123,9 @@ func (g *Gateway) accept(ctx context.Context, program string, sites chan<- *net.
 	}
 }
 
-// separate implements [Stay].Separate.
+// separate keeps the gateway out of the site's process until the gateway is restarted, and reports why, once. It
+// implements [Stay].Separate for the gateway's own process, so it always returns true: the gateway is outside the
+// site's process already.
 func (g *Gateway) separate(why string) bool {
 	if g.apart.CompareAndSwap(nil, &why) {
 		_ = g.Offer.Close() // a site that has connected already is turned away by serveAt
@@ -129,7 +135,7 @@ func (g *Gateway) separate(why string) bool {
 	return true
 }
 
-// whyApart implements [Stay].Apart.
+// whyApart returns why the gateway serves in its own process rather than in the site's. It implements [Stay].Apart.
 func (g *Gateway) whyApart() string {
 	if why := g.apart.Load(); why != nil {
 		return *why + "; it stays there until it is restarted"
@@ -137,8 +143,9 @@ func (g *Gateway) whyApart() string {
 	return "its site has not connected"
 }
 
-// serveUntilSite returns the next site, and serves meanwhile unless that comes within delay. It returns nil when the
-// gateway has stopped or failed.
+// serveUntilSite waits for the site's process to connect and take over the gateway's work, and returns that connection.
+// If no site connects within delay, the gateway serves its clients in this process until one does. The connection is
+// nil if the gateway has stopped or failed.
 func (g *Gateway) serveUntilSite(ctx context.Context, delay time.Duration, sites <-chan *net.UnixConn) (*net.UnixConn, error) {
 	select {
 	case site := <-sites:

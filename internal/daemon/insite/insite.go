@@ -69,8 +69,9 @@ func thisProgram() (string, error) {
 	return fmt.Sprint(file.Size(), " ", file.ModTime().UnixNano(), " ", folder), err
 }
 
-// withListeners calls serve with listeners of its own on the sockets. Closing those refuses no client: it waits for
-// the next stay.
+// withListeners calls serve with new listeners on duplicates of the listening sockets, and closes the listeners
+// afterwards. The sockets themselves stay open. So a client that connects afterwards is not refused, but waits until
+// the gateway serves again, in this process or the other.
 func withListeners(sockets []*os.File, serve func([]net.Listener) error) error {
 	var all []net.Listener
 	defer func() {

@@ -27,7 +27,8 @@ type Site struct {
 	Settled func()
 }
 
-// Run serves for the gateway whenever that offers it, until ctx ends. No failure of the gateway ends the site.
+// Run does the work of this host's gateway inside the site's process, whenever the gateway hands that work over, until
+// ctx ends. No failure of the gateway ends the site.
 func (s Site) Run(ctx context.Context) error {
 	if _, err := os.Stat(filepath.Dir(s.Socket)); err != nil {
 		s.Log.Warn("the folder of --host-gateway cannot be used yet", "error", err)
@@ -48,7 +49,9 @@ func (s Site) Run(ctx context.Context) error {
 	}
 }
 
-// stay connects to the gateway, and serves for it until the gateway or ctx ends the stay. See the package comment.
+// stay connects to the gateway's process, and receives its log file, listening sockets and settings. It then serves the
+// gateway's clients in this process, until the gateway closes the connection or ctx ends. If serving fails, it tells
+// the gateway to remain in its own process. The package comment has the protocol.
 func (s Site) stay(ctx context.Context) error {
 	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: s.Socket})
 	if err != nil {

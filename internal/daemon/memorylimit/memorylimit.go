@@ -43,8 +43,9 @@ func (l Limit) heap() int {
 	return memory.HeapWithin(l.Bytes)
 }
 
-// Adopt sets Go's soft limit by the tightest limit of the process, and returns the guard for it, or nil if there is no
-// limit. It refuses one below minimum, which is that of a container, and names command in the message.
+// Adopt derives Go's soft memory limit from the tightest memory limit of the process, and sets it. It returns the guard
+// that keeps the process within that limit, or nil if there is no limit. minimum is the smallest memory limit of a
+// container, in bytes, under which the command can run. A tighter limit is an error, whose message names the command.
 func Adopt(command string, minimum int, log *slog.Logger) (*memory.Guard, error) {
 	limits, err := find()
 	if err != nil {
@@ -60,7 +61,9 @@ func Adopt(command string, minimum int, log *slog.Logger) (*memory.Guard, error)
 	return memory.NewGuard(budget), nil
 }
 
-// choose returns the limit that leaves the smallest heap, or the zero Limit if there is none.
+// choose returns the limit that leaves the smallest heap, or the zero Limit if there are no limits. It fails if that
+// limit is too low for the command, which needs a container of minimum bytes. GOMEMLIMIT bounds only the heap, so it is
+// compared with the heap that such a container allows.
 func choose(limits []Limit, command string, minimum int) (tightest Limit, err error) {
 	for i, l := range limits {
 		if i == 0 || l.heap() < tightest.heap() {
@@ -77,7 +80,8 @@ func choose(limits []Limit, command string, minimum int) (tightest Limit, err er
 	return tightest, nil
 }
 
-// find returns the limits that it can read, also with an error.
+// find returns the memory limits of this process: GOMEMLIMIT, and those of its control groups. If it returns an error,
+// it still returns the limits that it could read.
 func find() (limits []Limit, err error) {
 	add := func(bytes uint64, source Source) {
 		if bytes < math.MaxInt {

@@ -65,7 +65,8 @@ type Guard struct {
 	restored bool
 }
 
-// New loads the guestbook.
+// New returns a Guard with the guestbook loaded. The guestbook is the file in which the node last recorded the users
+// that the site admits. If [Config].File has none, New tries [Config].Fallback.
 func New(cfg Config) (*Guard, error) {
 	g := &Guard{cfg: cfg, file: cfg.File, users: grants.NewPeerUsers(cfg.Name)}
 	var err error
@@ -79,7 +80,8 @@ func New(cfg Config) (*Guard, error) {
 	return g, err
 }
 
-// Run follows the site's log until ctx ends. A failure is only logged, because nothing else depends on the guestbook.
+// Run reads the stream POOLS until ctx ends, to record the users that the site admits and to notice a restored backup.
+// A failure is only logged, because nothing else depends on that record.
 func (g *Guard) Run(ctx context.Context) error {
 	if err := g.follow(ctx); err != nil && ctx.Err() == nil {
 		g.cfg.Log.Warn("the admitted users are no longer recorded: a restored backup may not be noticed", "error", err)
@@ -88,7 +90,8 @@ func (g *Guard) Run(ctx context.Context) error {
 	return nil
 }
 
-// follow reads the log from its newest snapshot on, and from a newer one if a purge overtakes it.
+// follow reads the stream POOLS from its newest snapshot on, and keeps the admitted users up to date. If a compaction
+// purges messages before follow has read them, follow starts again from the snapshot of that compaction.
 func (g *Guard) follow(ctx context.Context) error {
 	var overtaken error // the gap that ended the previous round; only a newer snapshot gets past it
 	for {
@@ -126,7 +129,9 @@ func (g *Guard) follow(ctx context.Context) error {
 	}
 }
 
-// restart replaces the fold by a snapshot. It sets restored if that covers another log than the guestbook recorded.
+// restart rebuilds the admitted users from a snapshot of the stream POOLS. It also compares the snapshot with the
+// guestbook, the file that records how far this node had read POOLS. If the snapshot sums up other messages than those,
+// the site was restored from a backup, and restart sets restored.
 func (g *Guard) restart(ctx context.Context, s bus.Snapshot) error {
 	g.mu.Lock()
 	book := g.book
@@ -155,7 +160,9 @@ func (g *Guard) restart(ctx context.Context, s bus.Snapshot) error {
 	return nil
 }
 
-// apply folds one message of POOLS. It sets restored if the log differs from the one that the guestbook recorded.
+// apply updates the admitted users and the running digest of POOLS with one message of that stream. The guestbook file
+// records that digest at one sequence. If the digest differs there now, the site was restored from a backup, and apply
+// sets restored.
 func (g *Guard) apply(m bus.Message) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -169,8 +176,10 @@ func (g *Guard) apply(m bus.Message) {
 	}
 }
 
-// onCaughtUp compares the log with the guestbook the first time that it is called. Unless that reveals a restore, every
-// call updates the file.
+// onCaughtUp is called whenever POOLS has been read to its end. The first call decides whether the site was restored
+// from a backup, by comparing the site with the guestbook, the file in which this node last recorded it. Every call
+// then records the admitted users in the guestbook, unless a restore was detected. In that case the file keeps the
+// earlier users, so that an operator can compare them.
 func (g *Guard) onCaughtUp() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -213,16 +222,19 @@ func (g *Guard) admitted() []api.Principal {
 	return all
 }
 
-// changes returns the differences between the guestbook and the admitted users. It omits a changed key of the site's
-// own users, unless the new key is one that was replaced earlier. Any other key is fresh, such as an operator must create
-// after a restore, and no outsider has it. The caller holds mu.
+// changes returns how the users that the site admits now differ from those recorded in the guestbook file. A changed
+// key of one of the site's own users is reported only if it is an old key that had been replaced, and so came back with
+// a backup. Any other key is fresh, and no outsider has it: an operator must create such keys after a restore. The
+// caller holds mu.
 func (g *Guard) changes() []api.AccessChange {
 	return slices.DeleteFunc(Compare(g.book.Guests, g.admitted()), func(c api.AccessChange) bool {
 		return c.Kind == api.KindOwnUser && c.Change == api.AccessRekeyed && !slices.Contains(g.book.Replaced, c.Key)
 	})
 }
 
-// write records the admitted users in the guestbook and, if that succeeds, clears restored. The caller holds mu.
+// write records the currently admitted users in the guestbook file, and clears restored if that succeeds. It also
+// records the former keys of the site's own users, because the return of such a key reveals a restored backup. The
+// caller holds mu.
 func (g *Guard) write() {
 	next := guestbook{Site: g.cfg.Site, Read: g.read, Chain: hex.EncodeToString(g.chain[:]), Guests: g.admitted(), Replaced: g.book.Replaced}
 	for _, was := range g.book.Guests {
@@ -259,8 +271,9 @@ func (g *Guard) Handlers() []rpc.Handler {
 	return []rpc.Handler{g.handler(api.AccessCompare), g.handler(api.AccessAccept)}
 }
 
-// handler serves one of the two requests. Both reply with the changes, but [api.AccessAccept] first records the current
-// users in the guestbook.
+// handler serves [api.AccessCompare] or [api.AccessAccept]. Both reply whether the site seems to be restored from a
+// backup and, if so, how its admitted users differ from the recorded ones. AccessAccept first records the current users
+// as the right ones, which ends that condition.
 func (g *Guard) handler(request api.EachRequest[api.Nothing, api.AccessReport]) rpc.Handler {
 	return request.Handle(func(context.Context, api.Nothing) (api.AccessReport, error) {
 		g.mu.Lock()
@@ -290,8 +303,11 @@ type guestbook struct {
 	Restored bool `json:"restored,omitempty"`
 }
 
-// differsFrom reports whether a snapshot covers another log than the one that the guestbook recorded. It continues the
-// recorded chain through the messages in between. If some of them are purged, it returns the guestbook's earlier finding.
+// differsFrom reports whether a snapshot of POOLS sums up other messages than those that the guestbook file has
+// recorded, which means that a backup was restored. The guestbook has a digest of the stream up to one sequence, and
+// the snapshot has a digest up to its own beginning. So differsFrom extends the first digest by the messages in
+// between, and compares the two. If some of those messages are purged, it cannot compare, and returns whether the
+// guestbook has noted a restore before.
 func (b guestbook) differsFrom(ctx context.Context, log *bus.Bus, end events.StreamSnapshotEnded) (bool, error) {
 	if b.Read == 0 || b.Read >= end.Begun {
 		return false, nil
@@ -355,7 +371,7 @@ func Compare(before, now []api.Principal) []api.AccessChange {
 		}
 	}
 	for _, g := range known {
-		if g.Kind != api.KindToken { // it may have expired since
+		if g.Kind != api.KindToken { // a missing token is not reported, because it may simply have expired
 			changes = append(changes, newChange(g, api.AccessMissing))
 		}
 	}

@@ -15,7 +15,8 @@ type contentCheck struct {
 	started    map[events.Position]events.Event // the intents of unfinished operations
 }
 
-// newContentCheck returns the check for the entries after the checkpoint of the copy in a folder.
+// newContentCheck returns a check that finds the journal entries which the copy in a folder cannot apply, because it
+// lacks the parcel or restore point that they refer to. The check is for the entries after the copy's checkpoint.
 func newContentCheck(folder string) (contentCheck, error) {
 	st, err := store.OpenReadOnly(folder)
 	if err != nil {
@@ -35,7 +36,9 @@ func newContentCheck(folder string) (contentCheck, error) {
 	return c, st.Close()
 }
 
-// canApply reports whether the copy has the content for the next message of its journal.
+// canApply reports whether the copy can apply a message of its journal. It cannot if the message completes an operation
+// whose content, a parcel or a restore point, is not at this node. Messages must be passed in journal order, because
+// canApply remembers the operations that they start.
 func (c *contentCheck) canApply(message events.JournalMessage) bool {
 	batch, ok := message.(*events.Batch)
 	if !ok {
@@ -64,7 +67,8 @@ func (c *contentCheck) has(intent events.Event) bool {
 	case events.ImageFilled:
 		return c.folder != "" && store.HasParcel(vfs.OS(), c.folder, e)
 	case events.ImageRestored:
-		return e.Layer == 0 || e.Point > c.checkpoint || c.points[e.Point] // the replay sets the later points
+		// A restore point after the checkpoint will exist, because replaying the journal creates it.
+		return e.Layer == 0 || e.Point > c.checkpoint || c.points[e.Point]
 	}
 	return true
 }

@@ -35,8 +35,9 @@ func (s *seat) applyMapping(f *events.DirectoryMapped) {
 	}
 }
 
-// ownerMapped moves the owner's seat. It vacates the new node's standby seat, and after a take-over gives the old node
-// one.
+// ownerMapped applies a fact that assigns the owner's seat to a node, unless its epoch is outdated. If that node had a
+// standby's seat, that seat becomes vacant. If the node took over from another node, the former owner becomes a
+// standby.
 func (d *directory) ownerMapped(f *events.DirectoryMapped) {
 	if f.Epoch <= d.owner.epoch {
 		return
@@ -90,7 +91,8 @@ func (d *directory) seats() []*seat {
 	return all
 }
 
-// directories folds the facts of DIRECTORIES that matter to a repair.
+// directories returns the name, role and seats of each directory, according to rem, the readable part of the stream
+// DIRECTORIES. Removed directories are included, with forgotten set.
 func (rem remnant) directories() map[events.DirectoryID]*directory {
 	all := map[events.DirectoryID]*directory{}
 	add := func(id events.DirectoryID, pool, path string, role events.Role) {

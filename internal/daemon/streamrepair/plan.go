@@ -51,8 +51,9 @@ func PlanRepair(ctx context.Context, cfg natsd.Config, data string) (*Plan, erro
 	return plan, err
 }
 
-// RepairAutomatically repairs the damaged streams that need no operator's decision; see the package comment. It returns an error
-// if damaged names any other stream. No server may be running on the folder.
+// RepairAutomatically rebuilds the damaged control streams that need no operator's decision, which are all except POOLS
+// and DIRECTORIES. It fails without changing anything if the list damaged names one of those two. No NATS server may be
+// running on the folder cfg.Dir.
 func RepairAutomatically(ctx context.Context, cfg natsd.Config, damaged []string) error {
 	if manual := NeedOperator(damaged); len(manual) > 0 {
 		return fault.New(fault.Corrupt, "messages of %s cannot be read", joinNames(manual))
@@ -79,8 +80,9 @@ func RepairAutomatically(ctx context.Context, cfg natsd.Config, damaged []string
 	return plan.Execute(ctx, cfg)
 }
 
-// Execute moves the planned copies away, and replaces the old streams by the new ones. It keeps the old ones. A crash
-// leaves either the old streams, or a replacement that the next start completes.
+// Execute carries out a repair. It renames the folders of the broken copies that are to be rebuilt from their journals,
+// and replaces the damaged streams by the rebuilt ones. The old streams are kept in another folder. A crash leaves
+// either the old streams in place, or a replacement that the next start completes.
 func (p *Plan) Execute(ctx context.Context, cfg natsd.Config) error {
 	for _, folder := range p.moveAway {
 		movedTo := folder + movedSuffix + strconv.FormatInt(time.Now().Unix(), 10)
@@ -136,7 +138,8 @@ func connect(s *natsd.Server, log *slog.Logger) (*bus.Bus, error) {
 	return bus.Connect(bus.Config{Name: "tidemark mend", Syncer: s, Log: log, Options: []nats.Option{s.InProcess()}})
 }
 
-// plan plans the repair of all streams. begin returns where a directory's journal starts.
+// plan returns the plan for repairing all damaged control streams and copies of the site, from what the survey found to
+// be still readable. The plan also lists what cannot be recovered. begin returns where a directory's journal starts.
 func (s *survey) plan(begin func(*directory) (events.Mark, error), now events.Instant) (*Plan, error) {
 	p := &Plan{}
 	s.planCopies(p)
@@ -231,7 +234,8 @@ func (p *Plan) addLost(format string, args ...any) {
 	p.Lost = append(p.Lost, fmt.Sprintf(format, args...))
 }
 
-// planAutomatic plans the repair of the streams that need no operator's decision.
+// planAutomatic adds to p the rebuilding of each damaged or missing control stream that needs no operator's decision,
+// and returns p. Those are all streams except POOLS and DIRECTORIES. begin returns where a directory's journal starts.
 func (s *survey) planAutomatic(
 	p *Plan, directories map[events.DirectoryID]*directory, begin func(*directory) (events.Mark, error), now events.Instant,
 ) (*Plan, error) {
@@ -274,8 +278,10 @@ func (s *survey) peers() map[string]string {
 	return peers
 }
 
-// directoryFacts returns the facts to append to the readable part of DIRECTORIES. They map each directory that has a
-// copy or a journal, in the role of its last tag and above every known epoch.
+// directoryFacts returns the facts to append to the readable part of a damaged stream DIRECTORIES. They restore each
+// directory that has a copy or a journal, with the role that its last tag implies. They also assign the directory
+// again, with an epoch above every known one. site is this site's UUID. What is restored and what is lost is noted in
+// p.
 func (s *survey) directoryFacts(p *Plan, site string, now events.Instant) []events.Fact {
 	rem := s.streams[events.StreamDirectories]
 	p.addLost("%s of stream %s: settings of replicas (delay, target RPO, limit) and of copies (cluster set), resyncs and removals that were asked for",
@@ -321,8 +327,9 @@ func (s *survey) directoryFacts(p *Plan, site string, now events.Instant) []even
 	return facts
 }
 
-// nodeOf returns the node with the newest copy of a directory. If that is unknown it returns "", and policy places the
-// directory.
+// nodeOf returns the node that should have the newest copy of a directory: its last known host, or else the node that
+// claimed its last tag, if that was at this site. site is this site's UUID. If the node is unknown, nodeOf returns "",
+// and policy places the directory.
 func (s *survey) nodeOf(e *evidence, site string) string {
 	if e.node == "" && e.tag != nil && e.tag.Site == site {
 		return e.tag.Node
@@ -341,8 +348,9 @@ func (rem remnant) describeLoss() string {
 	return fmt.Sprintf("%d of %d messages", rem.missingCount(), rem.last+1-rem.first)
 }
 
-// poolFacts returns the facts to append to the readable part of POOLS: the site's identity, and each pool that has a
-// directory. If a pool's creation is lost, its surviving facts are repeated after the new one.
+// poolFacts returns the facts to append to the readable part of a damaged stream POOLS: the site's identity, and the
+// creation of each pool that has a directory but whose creation is lost. The readable facts about such a pool's
+// settings, tokens and peers are repeated after the new creation. What is restored and what is lost is noted in p.
 func (s *survey) poolFacts(p *Plan, self *events.SiteNumbered, now events.Instant) []events.Fact {
 	rem := s.streams[events.StreamPools]
 	p.addLost("%s of stream %s: peers, tokens, invited keys, settings of pools, mirroring and placement that were set there, and whether peers, tokens or keys were taken back",

@@ -12,9 +12,10 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// refillNotifications appends, for each seat, the last acquire that NOTIFICATIONS may have lost. The seat counts as
-// acquired as it is mapped, by an unknown incarnation. That incarnation counts as gone, so it is fenced before the seat
-// is reassigned. Nothing is appended for a seat whose acquire is still readable.
+// refillNotifications rebuilds the stream NOTIFICATIONS from rem, its readable part. The stream may have lost the
+// record that a node has acquired its seat. So for each assigned seat without such a record, it appends an acquire
+// request and its acknowledgement. They name a placeholder instead of the real incarnation (run) of the node's service.
+// The placeholder counts as gone, so policy fences the seat before assigning it again.
 func refillNotifications(rem remnant, directories map[events.DirectoryID]*directory, now events.Instant) (rebuiltStream, error) {
 	requested := map[events.Assignment]bool{}
 	held := map[events.SeatID]uint64{} // the newest epoch that was requested and acknowledged
@@ -64,8 +65,10 @@ func hostsOf(f *events.AssignmentsRestated) []events.HostRecord {
 	return hosts
 }
 
-// refillPositions restores the fences. It puts each follower whose commit position is lost at the start of its journal,
-// so that nothing is trimmed. begin returns where a directory's journal starts.
+// refillPositions rebuilds the stream POSITIONS from rem, its readable part. It appends the fences that DIRECTORIES
+// records and POSITIONS lacks. It also puts each follower whose commit position is lost at the start of its journal, so
+// that nothing is trimmed until the follower reports again. peers maps the names of sites to their UUIDs, and begin
+// returns where a directory's journal starts.
 func refillPositions(
 	rem remnant, directories map[events.DirectoryID]*directory, peers map[string]string,
 	begin func(*directory) (events.Mark, error), now events.Instant,

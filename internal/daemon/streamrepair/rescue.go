@@ -31,8 +31,9 @@ type Rescue struct {
 	moveAway []string // folders of copies that cannot be opened
 }
 
-// PlanRescue prepares the streams of the new site in a staging store, and leaves the node's own unchanged. The caller
-// must then call [Rescue.Execute] or [Rescue.Discard]. No server may be running on the folder.
+// PlanRescue plans to turn one surviving node of a cluster into a site of its own. It prepares the streams of the new
+// site in a staging NATS store, and leaves the node's own store unchanged. data is the node's data folder, on which no
+// server may be running. The caller must then call [Rescue.Execute] or [Rescue.Discard].
 func PlanRescue(ctx context.Context, cfg natsd.Config, data string) (*Rescue, error) {
 	if _, err := site.Examine(data); err != nil { // an unmounted folder of copies would look empty
 		return nil, err
@@ -69,7 +70,9 @@ func (r *Rescue) repairDraft(ctx context.Context, data string) error {
 	return plan.Execute(ctx, r.store.Draft)
 }
 
-// prepare decides the outcome for each directory, and publishes it in the draft.
+// prepare decides from which data, and in which role, each directory continues at the surviving node, and notes that in
+// r. It then publishes the facts that retire the lost nodes and assign every directory to the survivor. b is connected
+// to the staging store of the rescue, so the node's own streams do not change.
 func (r *Rescue) prepare(ctx context.Context, b *bus.Bus, data string) error {
 	s, err := takeSurvey(ctx, b, data)
 	if err != nil {
@@ -109,7 +112,8 @@ func (r *Rescue) prepare(ctx context.Context, b *bus.Bus, data string) error {
 	return nil
 }
 
-// inspect reads a directory's copy, and its journal from the copy's checkpoint on, as its next owner will.
+// inspect returns what this node has of a directory: the copy in folder, and how far the journal continues that copy
+// from its checkpoint. It reads both as the directory's next owner will.
 func inspect(ctx context.Context, b *bus.Bus, d *directory, folder string) (local localData, err error) {
 	local.folder = folder
 	copied, err := store.Summarize(vfs.OS(), folder)
@@ -144,7 +148,10 @@ func inspect(ctx context.Context, b *bus.Bus, d *directory, folder string) (loca
 
 var errBreak = errors.New("the journal does not continue")
 
-// scanJournal reads the journal for as long as it continues the copy, and sets end, tags, broken and lacksContent.
+// scanJournal reads a directory's journal from the checkpoint of the local copy on, for as long as the copy could apply
+// it. It sets end and tags to what the copy would have afterwards. It sets broken if the journal lacks messages or has
+// another history. If an entry needs a parcel or restore point that this node does not have, it sets both broken and
+// lacksContent.
 func (local *localData) scanJournal(ctx context.Context, b *bus.Bus, d *directory) error {
 	local.end = local.copy.Committed
 	local.tags = local.copy.Tags
@@ -196,7 +203,8 @@ func (local *localData) scanJournal(ctx context.Context, b *bus.Bus, d *director
 // Discard leaves the node as it was.
 func (r *Rescue) Discard() error { return r.store.Discard() }
 
-// Execute turns the data folder into that of a site with one node. A crash leaves either that, or the cluster's node.
+// Execute turns the data folder of a cluster's node into that of a site with one node. After a crash, the folder is
+// either that site or still the cluster's node.
 func (r *Rescue) Execute(ctx context.Context) error {
 	moves := &Plan{moveAway: r.moveAway}
 	if err := moves.Execute(ctx, r.store.Draft); err != nil {

@@ -94,7 +94,8 @@ type cluster struct {
 	incomplete []string
 }
 
-// cluster folds the facts of all streams into the state of the nodes, for the rescue of node.
+// cluster returns what the readable facts of all control streams say about the site's nodes, and about the followers,
+// settings and tags of its directories. node is the surviving node that is being rescued.
 func (s *survey) cluster(node string) *cluster {
 	c := &cluster{
 		site: s.identity(), node: node, nodes: map[string]bool{}, retired: map[string]bool{}, alive: map[[2]string]*events.InstanceAdded{},
@@ -107,6 +108,7 @@ func (s *survey) cluster(node string) *cluster {
 	return c
 }
 
+// apply updates what is known of the cluster's nodes and directories with one fact of any control stream.
 func (c *cluster) apply(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.InstanceAdded:
@@ -139,7 +141,8 @@ func (c *cluster) lostNodes() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.nodes)), func(node string) bool { return node == c.node || c.retired[node] })
 }
 
-// retirementFacts returns, by stream, the facts that retire the lost nodes. Afterwards no journal waits for their
+// retirementFacts returns, by stream, the facts that remove the lost nodes from a site that is being rescued. They also
+// mark every service as stopped, and remove the followers at the other nodes, so that no journal waits for those
 // copies.
 func (c *cluster) retirementFacts(at events.Instant) map[string][]events.Fact {
 	facts := map[string][]events.Fact{}
@@ -166,7 +169,9 @@ func (c *cluster) retirementFacts(at events.Instant) map[string][]events.Fact {
 	return facts
 }
 
-// decide returns the outcome for a directory, with notes on what it loses.
+// decide returns how a directory continues when one surviving node of a cluster is rescued: from which data, in which
+// role and at which position, with notes for the operator on what is lost. e is what the streams and copies show about
+// the directory, and local is the node's own copy and journal.
 func (c *cluster) decide(d *directory, e *evidence, local localData) RescuedDirectory {
 	r := RescuedDirectory{Name: d.name.String(), Role: d.role, Source: local.source(), Notes: []string{}}
 	r.Unreadable = slices.Contains(c.incomplete, events.JournalStream(d.name, d.id)) ||
@@ -175,7 +180,7 @@ func (c *cluster) decide(d *directory, e *evidence, local localData) RescuedDire
 	if e.tag != nil {
 		highest = max(highest, e.tag.Tag)
 	}
-	r.above = highest + c.tagSkip()
+	r.above = highest + c.tagSkip() // the directory's next tag must be higher than this
 	c.decideRole(&r, local, highest > 0)
 	if r.Source != FromNothing {
 		r.Position = local.end.Position
@@ -220,8 +225,9 @@ func (c *cluster) decide(d *directory, e *evidence, local localData) RescuedDire
 	return r
 }
 
-// howCopiesReturn says how a directory gets the copies again that it had. It names no number of masters that came from
-// a default, because that would end the default.
+// howCopiesReturn returns advice on how a rescued directory gets back the copies that it had under its former settings,
+// once the site has more nodes again. If the number of masters came from a default, the advised command does not set
+// that number, because an explicit number would replace the default.
 func howCopiesReturn(name string, had *events.ClusterConfigured) string {
 	masters := fmt.Sprint(had.Masters)
 	slaves := fmt.Sprint(had.Slaves)
@@ -234,8 +240,9 @@ func howCopiesReturn(name string, had *events.ClusterConfigured) string {
 	return "its masters return by themselves, and `" + hints.Command("cluster", "set", name, "--slaves", slaves) + "` restores its slaves"
 }
 
-// tagSkip returns how far the tags skip ahead. It differs for each node, so that two folders of one site claim
-// different tags if both are rescued.
+// tagSkip returns how far a rescued directory's tags skip ahead of the highest known tag, so that they differ from any
+// tag that the lost nodes have claimed. The distance grows with the number of lost nodes whose names sort before the
+// survivor's. So if two nodes of one site are both rescued, they claim different tags too.
 func (c *cluster) tagSkip() events.Tag {
 	lead := events.Tag(rescueTagSkip)
 	for _, node := range c.lostNodes() {
@@ -246,9 +253,11 @@ func (c *cluster) tagSkip() events.Tag {
 	return lead
 }
 
-// decideRole keeps a directory primary only if the node has its content, and its history does not end with a demotion
-// or another site's tag: the node's streams may have lagged by different amounts. It adds a note to r about the result.
-// opened is set if any tag of the directory is known.
+// decideRole sets the role in which a rescued directory continues, and adds a note to r for the operator. The directory
+// stays primary only if this node has its content, and its history here does not end with a demotion or another site's
+// tag. The recorded role alone is not enough, because the node's replicas of the control streams and of the journal may
+// have lagged by different amounts. opened is set if any tag of the directory is known, which shows that it has been
+// opened.
 func (c *cluster) decideRole(r *RescuedDirectory, local localData, opened bool) {
 	wasPrimary := r.Role == events.Master
 	if len(local.tags) > 0 && !c.owns(local.tags[len(local.tags)-1]) {
@@ -298,7 +307,9 @@ func (r *RescuedDirectory) addNote(format string, args ...any) {
 	r.Notes = append(r.Notes, fmt.Sprintf(format, args...))
 }
 
-// takeOverFacts returns the facts that make the surviving node a directory's only host.
+// takeOverFacts returns the facts for DIRECTORIES that make the surviving node of a rescue a directory's only host.
+// They set the role that the rescue has decided, reduce the directory to one copy, unassign its standbys, and assign it
+// to the node with a new epoch.
 func (c *cluster) takeOverFacts(d *directory, e *evidence, r RescuedDirectory, at events.Instant) []events.Fact {
 	id, pool := d.id, d.name.Pool
 	facts := []events.Fact{&events.DirectoryRescued{Directory: id, Pool: pool, Above: r.above, Reset: r.Source == FromCheckpoint, At: at}}

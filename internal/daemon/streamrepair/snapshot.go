@@ -11,22 +11,25 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// firstNeeded returns the first message that the readers of a stream need, and its newest complete snapshot. What lies
-// before that snapshot may have holes, and is no damage. unusable is set if the stream was purged, and no snapshot is
-// complete.
+// firstNeeded returns the sequence of the first message that the readers of a control stream need, and the closing fact
+// of the stream's newest complete snapshot. Both are zero if there is no snapshot. Messages that are missing before
+// first are no damage, because the snapshot replaces them. unusable is set if the stream was purged although no
+// snapshot is complete.
 func firstNeeded(ctx context.Context, b *bus.Bus, stream string) (first uint64, end events.StreamSnapshotEnded, unusable bool, err error) {
 	snapshot, err := b.NewestSnapshot(ctx, stream)
 	switch {
 	case errors.Is(err, bus.ErrGap):
 		return 0, end, true, nil
-	case stream == events.StreamPools: // its barrier is the site's identity
+	case stream == events.StreamPools: // the site's identity, which readers need, is in the barrier before the snapshot
 		return snapshot.End.Barrier, snapshot.End, false, err
 	}
 	return snapshot.End.Begun, snapshot.End, false, err
 }
 
-// unpack replaces the messages of snapshots by the facts that their readable parts hold, in their original order. A
-// part may supply a fact whose own message is unreadable, and the other way round.
+// unpack turns the readable messages of a compacted stream into a plain list of facts, in their original order. It
+// replaces each part of a snapshot by the facts that the part holds, and drops duplicates. So a fact survives if either
+// its own message or a snapshot's part with it is readable. If unpack finds messages of a compaction, it sets
+// compacted.
 func (rem *remnant) unpack() {
 	var facts []bus.Message
 	for _, m := range rem.messages {
@@ -51,8 +54,9 @@ func (rem *remnant) unpack() {
 	rem.messages = slices.CompactFunc(facts, func(a, b bus.Message) bool { return a.Sequence == b.Sequence && bytes.Equal(a.Data, b.Data) })
 }
 
-// refillCompacted is [remnant.refill] for a compacted stream. The new stream continues after the old one's end, with a
-// barrier and a snapshot of all that is readable. Readers take that for a compaction.
+// refillCompacted returns the repaired form of a damaged stream that has been compacted. The new stream begins after
+// the old stream's last sequence. It holds a barrier (the messages at which releases that cannot read snapshots stop),
+// a snapshot of all readable facts, and then the given facts. To its readers, that looks like an ordinary compaction.
 func (rem remnant) refillCompacted(facts []events.Fact) (rebuiltStream, error) {
 	r := rebuiltStream{Stream: rem.Stream, first: rem.last + 1}
 	var kept []events.KeptFact

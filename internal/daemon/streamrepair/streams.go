@@ -32,8 +32,9 @@ type remnant struct {
 	snapshotAt events.Instant
 }
 
-// scan calls keep with the readable messages of a stream, from the first that its readers need. The remnant that it
-// returns has no messages.
+// scan calls keep with each readable message of a control stream, from the first message that the stream's readers
+// need. It returns the stream's range of sequences, and whether the stream is missing or damaged. The result does not
+// hold the messages themselves.
 func scan(ctx context.Context, b *bus.Bus, s events.Stream, keep func(bus.Message)) (remnant, error) {
 	rem := remnant{Stream: s, first: 1}
 	state, err := b.State(ctx, s.Name)
@@ -51,7 +52,7 @@ func scan(ctx context.Context, b *bus.Bus, s events.Stream, keep func(bus.Messag
 	rem.first = cmp.Or(from, state.First)
 	rem.last = state.Last
 	rem.snapshotAt = snapshot.At
-	if !s.Rolling { // its limit may have been raised
+	if !s.Rolling { // the stream's size limit may have been raised, and the rebuilt stream must hold all its messages
 		rem.MaxBytes = max(rem.MaxBytes, int64(state.Bytes+state.Bytes/4))
 	}
 	rem.damaged, err = b.Readable(ctx, s.Name, from, func(m bus.Message) error {
@@ -125,9 +126,10 @@ func (r *rebuiltStream) add(facts []events.Fact) error {
 	return nil
 }
 
-// refill returns the repaired stream: a filler in place of each unreadable message, and then facts. In a stream that
-// keeps only the last message of each subject, sequences do not matter, so all its messages are renumbered after its
-// old end.
+// refill returns the repaired form of a damaged stream: its readable messages, followed by the given facts. A fact
+// without effect takes the place of each unreadable message, so that all other messages keep their sequences. In a
+// stream that keeps only the last message of each subject, sequences do not matter, so its messages are instead
+// renumbered after its old end.
 func (rem remnant) refill(facts ...events.Fact) (rebuiltStream, error) {
 	if rem.compacted {
 		return rem.refillCompacted(facts)
@@ -233,7 +235,9 @@ func Damaged(ctx context.Context, s *natsd.Server, data string, log *slog.Logger
 	return damaged, nil
 }
 
-// examine reads a stream that may have a writer. It keeps the messages only of those that [NeedOperator] names.
+// examine checks a control stream for damage while the stream may be written to. A concurrent write can look like
+// damage, so such a finding is checked again, in up to scansMax scans. The result holds the messages only for POOLS and
+// DIRECTORIES.
 func examine(ctx context.Context, b *bus.Bus, s events.Stream) (rem remnant, err error) {
 	for try := 1; ; try++ {
 		if len(NeedOperator([]string{s.Name})) > 0 {
@@ -249,7 +253,8 @@ func examine(ctx context.Context, b *bus.Bus, s events.Stream) (rem remnant, err
 	}
 }
 
-// lacksPool reports whether a directory is in a pool that POOLS does not record.
+// lacksPool reports whether one of the directories is in a pool whose creation is not in rem, the readable part of the
+// stream POOLS. That shows that POOLS has lost messages.
 func (rem remnant) lacksPool(directories map[events.DirectoryID]*directory) bool {
 	created := map[string]bool{}
 	rem.facts(func(fact events.Fact) {
@@ -260,9 +265,13 @@ func (rem remnant) lacksPool(directories map[events.DirectoryID]*directory) bool
 	return slices.ContainsFunc(existing(directories), func(d *directory) bool { return !created[d.name.Pool] })
 }
 
-// lacksCopy reports whether there is a copy of a directory that DIRECTORIES does not record. That reveals a loss: after
-// a kill the server silently truncates a stream at a damaged message. A directory is recorded durably before it has a
-// copy. A snapshot drops the record only after the directory's removal, which deletes its journal.
+// lacksCopy reports whether the data folder holds a copy of a directory that is not in rem, the readable part of the
+// stream DIRECTORIES. A directory is recorded durably before it gets a copy, so such a copy shows that the stream has
+// lost messages. The loss may not show otherwise: after a kill, the NATS server silently truncates a stream at a
+// damaged message.
+//
+// A compaction also drops a directory's record, but only after the directory's removal, which deletes its journal. So
+// for a compacted stream, a copy counts only if its journal still exists.
 func (rem remnant) lacksCopy(ctx context.Context, b *bus.Bus, data string) (bool, error) {
 	ids, err := site.CopiesIn(data)
 	if err != nil {

@@ -96,7 +96,8 @@ func takeSurvey(ctx context.Context, b *bus.Bus, data string) (*survey, error) {
 	return s, nil
 }
 
-// restoreEnds moves the end of a truncated stream up to the highest sequence that other streams refer to.
+// restoreEnds corrects the last sequence of each control stream that has lost its end. Some facts name the sequence of
+// their cause in another stream, which proves that this other stream once reached that sequence.
 func (s *survey) restoreEnds() {
 	referenced := map[string]uint64{}
 	for _, rem := range s.streams {
@@ -122,7 +123,8 @@ func (s *survey) restoreEnds() {
 	}
 }
 
-// scanStreams collects the evidence about directories from the streams.
+// scanStreams collects what the readable facts of all control streams say about each directory: its name, its last
+// host, its highest epoch, and what it was cloned from.
 func (s *survey) scanStreams() {
 	noteEpoch := func(a events.Assignment) {
 		e := s.evidenceFor(a.Directory)
@@ -222,7 +224,9 @@ func (e *evidence) addClaim(t *events.TagClaimed) {
 	}
 }
 
-// scanJournals collects the last tag of each directory that has a local journal.
+// scanJournals records the last tag of each directory whose journal is in the local NATS store, and notes the copies
+// that have no journal. For each copy with damaged metadata, it also finds out whether the copy can be rebuilt from its
+// journal alone.
 func (s *survey) scanJournals(ctx context.Context, b *bus.Bus) error {
 	self := s.identity()
 	for id, e := range s.evidence {
@@ -264,8 +268,9 @@ func ignoreMissing(err error) error {
 	return err
 }
 
-// identity returns the site's identity: the last one in POOLS, unless the data folder records one that is no longer
-// readable there. It is zero if neither has one.
+// identity returns the site's UUID, name and number. Both the stream POOLS and the data folder record them. The last
+// readable record in POOLS is used, unless the data folder's record is not among the readable ones; then the data
+// folder's is used. The result is zero if neither has a record.
 func (s *survey) identity() site.Site {
 	home := site.Site{UUID: s.home.Site, Name: s.home.Name, Number: s.home.Number}
 	var last site.Site
@@ -282,7 +287,8 @@ func (s *survey) identity() site.Site {
 	return home
 }
 
-// compacted reports whether POOLS shows that the site has raised its barrier against earlier releases.
+// compacted reports whether POOLS shows that the site has begun to compact its control streams. It then has a barrier,
+// which stops the earlier releases that cannot read snapshots.
 func (s *survey) compacted() bool {
 	rem := s.streams[events.StreamPools]
 	raised := rem.compacted
@@ -319,8 +325,9 @@ func (s *survey) known() []*evidence {
 	return all
 }
 
-// markSecondCopies sets secondCopy for the directories that may be replicas of another directory of this site. By their
-// last tag they look as primary as the original. If nothing shows which of two is the original, both are marked.
+// markSecondCopies sets secondCopy for the directories that may be replicas of a directory in another pool of this same
+// site. The last tag of such a replica names this site, so the tag alone would make it look like a primary. If nothing
+// shows which of two directories is the original, both are marked.
 func (s *survey) markSecondCopies() {
 	copyPools := map[string]bool{} // the pools that follow another pool of this site
 	s.streams[events.StreamPools].facts(func(fact events.Fact) {

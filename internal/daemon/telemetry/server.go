@@ -106,7 +106,8 @@ func page(cfg Config) http.HandlerFunc {
 	}
 }
 
-// protected returns the handler wrapped in its access check.
+// protected returns the server's [Handler], wrapped in its access check. If there is a token, requests must carry it.
+// Otherwise they must use a known host name, unless cfg.AnyName is set.
 func protected(cfg Config) http.Handler {
 	switch {
 	case cfg.Token != "":
@@ -185,11 +186,12 @@ func report(checks ...[]Check) http.HandlerFunc {
 	}
 }
 
-// requireKnownHost admits requests whose Host is an IP address, localhost, or one of names.
+// requireKnownHost admits only requests whose Host header is an IP address, localhost, or one of names. Health requests
+// are exempt, because they reveal nothing.
 //
-// This prevents DNS rebinding. Any web page that a browser on this host has loaded may send requests to its own domain
-// name, and the owner of that name can point it at 127.0.0.1. The browser puts that name into Host, and an IP address
-// cannot be redirected. Health requests are exempt, because they reveal nothing.
+// This prevents DNS rebinding. A web page that a browser on this host has loaded may send requests to the page's own
+// domain name, and the owner of that name can point it at 127.0.0.1. But the browser then puts that foreign name into
+// the Host header, so the request is refused. An IP address cannot be redirected in this way.
 func requireKnownHost(names []string, h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		host := hostOf(r.Host)

@@ -20,8 +20,9 @@ type Embedded interface {
 	SetFirstUsers(users []grants.User) error
 }
 
-// RunEmbedded is [Run] for the server that a node embeds. It admits the site's own users at once, and answers
-// [api.AccessAdmitted].
+// RunEmbedded keeps the users of a node's embedded NATS server in step with the control streams, like [Run], until ctx
+// ends. It admits own, the site's own users, before it has read the streams. It also answers [api.AccessAdmitted],
+// which asks whether this node's server admits a key.
 func RunEmbedded(ctx context.Context, b *bus.Bus, server Embedded, site, node string, own []grants.User, log *slog.Logger) error {
 	if err := server.SetFirstUsers(own); err != nil {
 		return err

@@ -36,9 +36,9 @@ const (
 // retryDelay is the wait after the server has rejected an update.
 const retryDelay = time.Second
 
-// Run keeps the server's users in step with the control streams until ctx ends: own, and the users that the streams
-// admit. It leaves the server as it is until it has read them. It returns an error if a stream cannot be followed, and
-// retries an update that fails.
+// Run keeps the users of a NATS server up to date until ctx ends. The server gets the site's own users (own), and the
+// peers, tokens and invited keys that the control streams admit. Run does not change the server until it has read those
+// streams to their ends. It retries an update that fails, and returns an error if a stream cannot be followed.
 func Run(ctx context.Context, b *bus.Bus, server Server, site string, own []grants.User, log *slog.Logger) error {
 	s := &syncer{server: server, own: own, log: log, peerUsers: grants.NewPeerUsers(site), changed: make(chan struct{}, 1)}
 	var caughtUp sync.WaitGroup
@@ -66,13 +66,16 @@ type syncer struct {
 	peerUsers *grants.PeerUsers
 }
 
+// evolve applies a fact of a control stream to the admitted users, and wakes the loop that updates the NATS server if
+// the fact may have changed them.
 func (s *syncer) evolve(_ uint64, fact events.Fact) error {
 	s.mu.Lock()
 	s.peerUsers.Evolve(fact)
 	s.mu.Unlock()
 	switch fact.(type) {
 	case *events.DemotionRequested, *events.PromotionProposed, *events.PromotionRequested, *events.DirectoryMapped:
-		// These change no grant. A fail-over has them for every directory, and an update costs time for every directory.
+		// These facts change no permission. Updating for them would be slow: a fail-over publishes them for every
+		// directory, and each update takes longer the more directories there are.
 	default:
 		wait.Wake(s.changed)
 	}
@@ -125,14 +128,14 @@ func (s *syncer) update() time.Duration {
 		s.users = users
 		s.synced = true
 	}
-	if next == 0 {
+	if next == 0 { // no user is due to expire
 		return updateIntervalMax
 	}
 	return min(max(next.Time().Sub(now), 0), updateIntervalMax)
 }
 
-// withOwnUsers returns the site's own users followed by the peer users. It drops a peer user that has one of the own
-// keys, because that key would get the wrong permissions.
+// withOwnUsers returns the site's own users followed by the peer users. It drops a peer user whose key belongs to one
+// of the site's own users, because that key would get the wrong permissions.
 func (s *syncer) withOwnUsers(peerUsers []grants.User) []grants.User {
 	taken := map[string]bool{}
 	all := append([]grants.User{}, s.own...)

@@ -181,7 +181,7 @@ func New(cfg Config) *Applier {
 	}
 	cfg.CheckpointInterval = cmp.Or(cfg.CheckpointInterval, CheckpointInterval)
 	cfg.CheckpointBytes = cmp.Or(cfg.CheckpointBytes, CheckpointBytes)
-	if dirty := cfg.Log.Memory().Budget().Dirty; dirty > 0 {
+	if dirty := cfg.Log.Memory().Budget().Dirty; dirty > 0 { // a memory limit also bounds the data that waits for the disk
 		cfg.CheckpointBytes = min(cfg.CheckpointBytes, uint64(dirty))
 	}
 	if cfg.Lossy {
@@ -204,6 +204,7 @@ func New(cfg Config) *Applier {
 		moreDelayed:   make(chan struct{}, 1),
 		replayed:      make(chan struct{}),
 	}
+	// If messages were being delayed when the store was last open, the delay continues from the start.
 	if due, ok := cfg.Store.Markers().RecordedDue(); ok && cfg.Delay != nil {
 		a.delayed = delayState{on: true, next: seq + 1, due: due}
 	}
@@ -231,7 +232,8 @@ func (a *Applier) Rebase() {
 // Run syncs, applies and checkpoints until ctx ends or a step fails. It returns ctx's cause or the failure, and all
 // waiters receive the same error. When ctx ends, it takes a final checkpoint.
 func (a *Applier) Run(ctx context.Context) error {
-	if a.cfg.Delay == nil { // messages will be applied without being recorded as due
+	// With a delay, the store records up to which message it may apply. Without one, such a record would become false.
+	if a.cfg.Delay == nil {
 		if err := a.cfg.Store.Markers().ClearDue(); err != nil {
 			a.fail(err)
 			return err
@@ -277,9 +279,10 @@ func (a *Applier) RunWhile(ctx context.Context, f func(context.Context) error) e
 	return err
 }
 
-// Logged queues a message that the log has acknowledged at seq, which must follow [Applier.LastSequence]. bytes is the
-// message's memory, which the applier owns until the message is applied. While messages are delayed it retains none of
-// it. Calls must not be concurrent.
+// Logged queues a message that the log has acknowledged at the sequence seq, which must follow [Applier.LastSequence].
+// bytes is the size of the message in memory. The applier owns that memory until the message is applied. While a
+// configured delay holds messages back, the applier does not retain the message, and reads it from the log again when
+// it is due. Calls must not be concurrent.
 func (a *Applier) Logged(m events.JournalMessage, seq uint64, bytes int) {
 	if a.cfg.Stage {
 		a.stage(m)
@@ -305,8 +308,9 @@ func (a *Applier) Logged(m events.JournalMessage, seq uint64, bytes int) {
 	a.lastSeq = seq
 }
 
-// stage makes a message visible to readers. A run that spans messages is staged only when it is complete, and an
-// interrupted run never. Replayed messages are not staged, because there are no readers before they are applied.
+// stage makes a logged message visible to the store's readers before it is applied. A run that spans several messages
+// is staged only when its last message arrives, and a run that another message interrupts is never staged. Replayed
+// messages are not staged, because there are no readers before they are applied.
 func (a *Applier) stage(m events.JournalMessage) {
 	batch, isBatch := m.(*events.Batch)
 	if n := len(a.unstaged); n > 0 && !continuesRun(a.unstaged[n-1], m) {
@@ -315,7 +319,7 @@ func (a *Applier) stage(m events.JournalMessage) {
 	switch {
 	case !isBatch:
 		return
-	case batch.Open():
+	case batch.Open(): // it ends inside a run
 		a.unstaged = append(a.unstaged, batch)
 		return
 	}
@@ -336,7 +340,7 @@ func (a *Applier) LastSequence() uint64 {
 	return a.lastSeq
 }
 
-// Marks returns how far each stage has come.
+// Marks returns how far the directory's messages have been logged, synced, applied and included in a checkpoint.
 func (a *Applier) Marks() Marks {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -358,8 +362,8 @@ func (a *Applier) changedChan() <-chan struct{} {
 	return a.changed
 }
 
-// WhenSafe requests a sync, and calls done once everything logged so far is safe, or with the applier's failure. It may
-// call done before it returns.
+// WhenSafe requests a sync of the log, and calls done with nil once every message logged so far is safe, which means
+// durable. If the applier fails first, done receives that failure. WhenSafe may call done before it returns.
 func (a *Applier) WhenSafe(done func(error)) {
 	a.mu.Lock()
 	if a.safeSeq >= a.lastSeq { // even if the applier has failed since
@@ -407,10 +411,11 @@ func (a *Applier) drain(ctx context.Context, seq uint64) error {
 	return a.wait(ctx, func() bool { return a.drained(seq) })
 }
 
-// drained is the condition of drain. mu is held.
+// drained reports whether all messages up to the sequence seq have been applied. An incomplete run at the log's end is
+// not waited for, because it cannot be applied yet. mu is held.
 func (a *Applier) drained(seq uint64) bool {
 	switch {
-	case a.delayed.on && a.delayed.next <= seq: // some are not queued yet
+	case a.delayed.on && a.delayed.next <= seq: // a configured delay still holds some of the messages back
 		return false
 	case len(a.queue) == 0 || a.queue[0].seq > seq:
 		return true

@@ -44,7 +44,9 @@ type delayState struct {
 	dueTo  events.Position // see [Applier.MakeDue]
 }
 
-// delayLoop holds messages back as long as there is a delay, and queues them when they are due.
+// delayLoop implements a follower's configured delay until ctx ends. While the delay is positive, new messages stay
+// only in the log, and the loop queues each of them to be applied when it is due. When the delay is zero again and no
+// message is held back, new messages are queued directly.
 func (a *Applier) delayLoop(ctx context.Context) error {
 	select {
 	case <-a.replayed: // the log was checked to its end, and replayTo is set
@@ -92,8 +94,9 @@ func (a *Applier) currentDelay() delayState {
 	return a.delayed
 }
 
-// beginDelay starts holding messages back. Queued messages are still applied, and later ones only after they are
-// recorded as due.
+// beginDelay starts holding newly logged messages back for the configured delay. The messages that are queued already
+// are still applied. Each later message is applied only after the store has durably recorded it as due, so that after a
+// crash it is known which messages the files may partly contain.
 func (a *Applier) beginDelay() error {
 	a.mu.Lock()
 	a.delayed = delayState{on: true, next: a.lastSeq + 1, due: a.lastSeq, dueTo: a.delayed.dueTo}
@@ -130,8 +133,10 @@ func (a *Applier) makeAllDue() uint64 {
 	return a.lastSeq
 }
 
-// finishReplay records that the log was read, and how far it may have been applied before this opening. whole is false
-// if it was not read to its end, or has lost messages: the store then goes on recovering.
+// finishReplay notes that the log has been read after the store was opened, and sets replayTo: the last sequence that
+// may have been applied before this opening. A store that was not closed at a checkpoint is recovering until it has
+// applied that much again. whole is false if the log was not read to its end, or has lost messages. The store then goes
+// on recovering, because its files may hold writes that the replay does not repeat.
 func (a *Applier) finishReplay(whole bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -152,8 +157,9 @@ func (a *Applier) replayedTo() uint64 {
 	return a.replayTo
 }
 
-// queueDue queues the delayed messages that are due. If the first is not due, it queues nothing, and sleeps until that
-// may have changed; the caller then calls it again.
+// queueDue reads from the log the held-back messages whose delay has passed, and queues them to be applied. If the
+// oldest held-back message is not due yet, queueDue queues nothing. It then sleeps until the message may be due, or
+// until changed signals another delay, and the caller calls it again.
 func (a *Applier) queueDue(ctx context.Context, delay time.Duration, changed <-chan struct{}) error {
 	d := dueReader{applier: a, delay: delay, reach: a.cfg.Store.Reach()}
 	from := a.currentDelay().next
@@ -180,14 +186,16 @@ func (a *Applier) queueDue(ctx context.Context, delay time.Duration, changed <-c
 	return err
 }
 
-// boundWait returns how long to wait for the message at a sequence, which by its own time is due after left. If that
-// time lies in the future, it shortens the wait: a clock that was a year ahead would stop the copy for a year. That
-// message, and all that are logged by now, are then due when the delay has elapsed here.
+// boundWait returns how long to wait before the delayed message at the sequence seq is applied. Normally that is left,
+// the wait that follows from the message's timestamp and the configured delay. If left exceeds the delay, the timestamp
+// lies in the future, and a writer's clock that was a year ahead would stop the copy for a year. So boundWait then
+// notes the local time. That message, and all messages logged by then, are due at the latest one delay after the noted
+// time.
 func (a *Applier) boundWait(seq uint64, left, delay time.Duration) time.Duration {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	d := &a.delayed
-	if d.seen < seq {
+	if d.seen < seq { // no local time has been noted for this message
 		if left <= delay {
 			return left
 		}
@@ -211,9 +219,11 @@ type dueReader struct {
 	bytes int    // of items; this much is reserved
 }
 
-// untilDue returns the time until a message is due. The message's time is from the source's clock.
+// untilDue returns the time until the delayed message m, at the sequence seq, may be applied. A result of zero or less
+// means now. The delay counts from the message's timestamp, which is from the source's clock.
 func (d *dueReader) untilDue(m events.JournalMessage, seq uint64) time.Duration {
 	state := d.applier.currentDelay()
+	// A message is exempt from the delay if it was made due explicitly, or is needed to complete a first sync (reach).
 	if seq <= state.due || firstPosition(m) <= max(d.reach, state.dueTo) {
 		return 0
 	}
@@ -229,8 +239,8 @@ func firstPosition(m events.JournalMessage) events.Position {
 	return m.Ends().Position
 }
 
-// add reserves memory for a message and adds it to the batch, which it first queues if it is full. It returns errNotDue
-// if the message is not due.
+// add reserves memory for a delayed message, and adds the message to the batch that the reader collects. If that batch
+// is full, add first queues it to be applied. It returns errNotDue if the message's delay has not passed yet.
 func (d *dueReader) add(ctx context.Context, m bus.Message) error {
 	message, err := events.DecodeJournal(m.Data)
 	if err != nil {
@@ -253,7 +263,8 @@ func (d *dueReader) add(ctx context.Context, m bus.Message) error {
 	return nil
 }
 
-// queue records the batch as due and queues it, so that it may be applied.
+// queue hands the delayed messages that the reader has collected to the apply loop. First it durably records that they
+// are due, so that after a crash it is known which messages the store's files may partly contain.
 func (d *dueReader) queue() error {
 	if len(d.items) == 0 {
 		return nil

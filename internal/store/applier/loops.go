@@ -50,8 +50,9 @@ func syncDelay(took time.Duration) time.Duration {
 	return min(max(syncDelayFactor*took, SyncDelayMin), limit)
 }
 
-// syncDelay returns the sync delay for this applier. Batched messages have already waited for a sync at their source,
-// so they wait only as long as the last sync took, unless there is a backlog. mu is held.
+// syncDelay returns how long a logged message may wait for a sync that no caller has requested. took is the duration of
+// the last sync. A follower's messages ([Config.Batched]) have already waited for a sync at their source, so they wait
+// only for took, unless the follower has a backlog. mu is held.
 func (a *Applier) syncDelay(took time.Duration) time.Duration {
 	if a.cfg.Batched && a.unapplied < backlogBytes {
 		return took
@@ -152,13 +153,13 @@ func (a *Applier) applyLoop(ctx context.Context) error {
 	}
 }
 
-// applicable returns the messages to apply next in one call. It returns none while the next step is incomplete or not
-// safe.
+// applicable returns the queued messages that the store should apply next, in one call. It returns no messages while
+// the first queued message is not durable in the log yet, or belongs to a run whose end is missing or not durable.
 func (a *Applier) applicable() ([]item, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	enough := stepsBytes
-	if a.cfg.Stage && !a.pacer.replaying {
+	if a.cfg.Stage && !a.pacer.replaying { // the store serves clients, which a large call would block for too long
 		enough = stepsBytesServing
 	}
 	n, err := nextSteps(a.queue, a.safeSeq, enough)
@@ -195,10 +196,14 @@ func (a *Applier) finishApplied(items []item) {
 	a.broadcast()
 }
 
-// checkpointLoop takes a checkpoint CheckpointInterval after the first message applied since the last one. It takes it
-// later during a replay, and sooner if there is much to save, the log has gone idle or its [Group] calls. It trims the
-// log after each checkpoint, and also whenever the followers have advanced: a full log accepts no message, so a trim must
-// not wait for one.
+// checkpointLoop takes the store's checkpoints and trims the log, until ctx ends or a checkpoint fails.
+//
+// A checkpoint is normally due one CheckpointInterval after the first message that the last checkpoint does not
+// include. It comes later during a replay. It comes sooner if much has been applied, if the log has gone idle, or if
+// another applier of the [Group] takes a checkpoint.
+//
+// The log is trimmed after each checkpoint, and also whenever the followers have advanced. Trimming only after
+// checkpoints would not do: a full log accepts no message, and without a new message no checkpoint is due.
 func (a *Applier) checkpointLoop(ctx context.Context) error {
 	idlePolls := 0 // consecutive polls that found nothing to trim
 	followers := time.NewTimer(followersPollInterval)
@@ -243,8 +248,10 @@ func (a *Applier) checkpointLoop(ctx context.Context) error {
 	}
 }
 
-// awaitCheckpointDue blocks until a checkpoint is due. Meanwhile it writes back any backlog, and spreads the
-// writeback of a mirrored copy.
+// awaitCheckpointDue blocks until a checkpoint is due, and then returns nil. Meanwhile it writes applied data to disk
+// ahead of the checkpoint in two cases: while the applier works through a backlog, and gradually if the copy is
+// mirrored, so that the checkpoint does not slow the log's syncs. It also trims the log if the log or its disk could
+// fill up first.
 func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
 	interval := time.NewTicker(a.cfg.CheckpointInterval)
 	idle := time.NewTicker(idleTimeout)
@@ -300,7 +307,7 @@ func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
 // a trim would free space.
 func (a *Applier) trimCannotWait() bool {
 	held, limit := a.cfg.Log.Size()
-	if a.cfg.History != nil && a.cfg.Log.Crowded() {
+	if a.cfg.History != nil && a.cfg.Log.Crowded() { // old messages that are retained on request have outgrown their space
 		return true
 	}
 	halfFull := limit > 0 && held >= limit/2
@@ -315,7 +322,8 @@ func (a *Applier) checkpoint(ctx context.Context) error {
 	}
 
 	a.mu.Lock()
-	// A safe mark of zero is exempt, because a first sync moves an empty store before Rebase.
+	// A checkpoint must not include messages that are not durable in the log. A safe mark of zero is exempt, because a
+	// first sync moves an empty store's checkpoint before Rebase updates the applier's marks.
 	if safe := a.marks.Safe.Position; safe != 0 && mark.Position > safe {
 		a.cfg.Logger.Error("broken invariant: a checkpoint is ahead of what is safe",
 			"checkpoint", mark.Position.String(), "safe", safe.String())
@@ -340,8 +348,9 @@ func (a *Applier) checkpoint(ctx context.Context) error {
 	return nil
 }
 
-// publishCommit passes a checkpoint's mark to OnCommit, and returns only [ErrFenced]. After any other failure it is
-// retried one CheckpointInterval later, or when the applier ends, even if nothing was applied meanwhile.
+// publishCommit announces a checkpoint's mark through [Config.OnCommit]. The only error that it returns is [ErrFenced].
+// Any other failure is logged, and the announcement is retried one CheckpointInterval later or when the applier ends,
+// even if nothing was applied meanwhile.
 func (a *Applier) publishCommit(ctx context.Context, mark events.Mark) error {
 	if a.cfg.OnCommit != nil {
 		err := a.cfg.OnCommit(ctx, mark)
@@ -395,8 +404,9 @@ const (
 	stepsBytesServing = 1 << 20 // while the store serves clients
 )
 
-// nextSteps returns how many messages at the head of a queue can be applied now. It adds complete steps until they have
-// at least enough bytes, or until the next one needs a message after the sequence safe.
+// nextSteps returns how many messages at the head of a queue can be applied now. It counts whole steps, where a step is
+// a single message or all the messages of a run. It stops once the steps have at least enough bytes, or at a step that
+// is incomplete or depends on a message that is not durable yet. safe is the sequence of the last durable message.
 func nextSteps(queue []item, safe uint64, enough int) (int, error) {
 	n, bytes := 0, 0
 	for n < len(queue) && bytes < enough {
@@ -426,8 +436,9 @@ type step struct {
 	decided uint64
 }
 
-// nextStep returns the step at the head of a non-empty queue. No correct writer logs a run longer than [RunBytesMax],
-// so that is [fault.Corrupt].
+// nextStep returns the first step of a non-empty queue: a single message, or all the messages of a run, which are
+// applied together. If the queue ends inside the run, the step's field decided is zero. No correct writer logs a run
+// longer than [RunBytesMax], so a longer run fails with [fault.Corrupt].
 func nextStep(queue []item) (step, error) {
 	bytes := 0
 	for i, it := range queue {
@@ -462,8 +473,10 @@ func continuesRun(before, m events.JournalMessage) bool {
 	return next.Entries[0].Part.Continues(lastPart)
 }
 
-// CheckpointBytesWithin returns how much may be applied between two checkpoints if the log is never to reach its limit.
-// The log also holds what is written during a checkpoint, which can be as much again, and what a trim leaves.
+// CheckpointBytesWithin returns how many bytes may be applied between two checkpoints if the log is never to reach its
+// size limit. A limit of zero means that the log is unlimited. The result is only a quarter of the limit, because the
+// log also holds the messages that are written during a checkpoint, which can be as much again, and the messages that a
+// trim leaves.
 func CheckpointBytesWithin(limit uint64) uint64 {
 	if limit == 0 {
 		return math.MaxUint64
@@ -506,7 +519,10 @@ const (
 	checkpointTask
 )
 
-// next returns the task that is due. bound is how many bytes may be applied without a checkpoint.
+// next returns what to do now with the data that is applied but in no checkpoint: take a checkpoint, only write the
+// data back to disk, or nothing. bound is how many bytes may be applied without a checkpoint. A backlog, which is a
+// replay or a source that is far ahead, is written back while it is applied, and gets a checkpoint as soon as all of it
+// is applied.
 func (p pacer) next(marks Marks, bound uint64) diskTask {
 	applied, committed := marks.Applied, marks.Committed
 	backlog := p.replaying || applied.Position < p.backlogEnd
@@ -534,8 +550,10 @@ func (a *Applier) CheckStore() {
 	a.RequestCheckpoint()
 }
 
-// SetSourceHead records how far a follower's source is safe. If that is far ahead, the backlog is written back while it
-// is applied, and checkpointed as soon as it is applied. Delayed messages are not a backlog.
+// SetSourceHead tells a follower's applier up to which mark the source's journal is durable. If that mark is far ahead
+// of what is applied here, the messages up to it count as a backlog. The applier writes a backlog to disk while
+// applying it, and takes a checkpoint as soon as all of it is applied. Messages that a configured delay holds back are
+// not a backlog.
 func (a *Applier) SetSourceHead(head events.Mark) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -544,7 +562,8 @@ func (a *Applier) SetSourceHead(head events.Mark) {
 	}
 }
 
-// takeTask returns the task that is due, which the caller must run.
+// takeTask returns the checkpoint or writeback that is due, or noTask. It notes the task as begun, so the caller must
+// run it.
 func (a *Applier) takeTask() diskTask {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -13,9 +13,10 @@ import (
 // headInterval is the minimum time between two heads.
 const headInterval = 5 * time.Millisecond
 
-// PublishHeads calls send, with moved set, whenever the safe or the applied mark moves or [Config.Urgency] is switched,
-// until ctx ends. It also calls send again after the delay that the last call returned, so the next head makes up for a
-// lost one. If such a repeated call returns zero, repeats pause until [Config.Signal] is notified.
+// PublishHeads decides when to publish a head, the report of how far the journal is safe and applied, until ctx ends.
+// It calls send with moved set whenever the safe or the applied mark moves, or [Config.Urgency] is switched. It also
+// calls send without moved after the delay that the last call returned, so that a lost head is made up for. If such a
+// repeated call returns zero, the repeats pause until [Config.Signal] is notified.
 func (a *Applier) PublishHeads(ctx context.Context, send func(marks Marks, moved bool) (again time.Duration)) error {
 	var sent Marks
 	var notified <-chan struct{} // not nil while repeats pause
@@ -123,8 +124,9 @@ type lagCounter struct {
 	polls  int
 }
 
-// poll returns for how many polls follower has been short of the target. Once it is there, or if active is false, the
-// count restarts with leader as the target.
+// poll counts one poll, and returns for how many polls the position follower has stayed below the target, which is an
+// earlier value of the position leader. Once follower has reached the target, or if active is false, the count restarts
+// with the present leader as the target.
 func (c *lagCounter) poll(follower, leader events.Position, active bool) int {
 	c.polls++
 	if follower >= c.target || !active {
@@ -170,9 +172,9 @@ func (r *restores) record(m events.JournalMessage) {
 	}
 }
 
-// SafeReachable returns how far a follower's log is safe, and whether the store is certain to get there. That is
-// uncertain while a restore is still to be applied, because the store may lack its restore point by then. It never
-// waits for the disk.
+// SafeReachable returns the mark up to which a follower's log is durable, and whether the store is certain to reach
+// that mark. That is uncertain while the restore of an image is logged but not applied, because the store may lack the
+// restore point when it gets there. SafeReachable never waits for the disk.
 func (a *Applier) SafeReachable() (safe events.Mark, sure bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -72,7 +72,7 @@ func (p *Positions) NotifyAll() {
 // Known returns a channel that is closed once the stream has been read to its end.
 func (p *Positions) Known() <-chan struct{} { return p.known }
 
-// Follow reads the stream until ctx ends.
+// Follow keeps p up to date by reading the stream POSITIONS, until ctx ends.
 func (p *Positions) Follow(ctx context.Context, b *bus.Bus) error {
 	caughtUp := func() { close(p.known) }
 	return b.Watch(ctx, events.StreamPositions, "tidemark.position.>", caughtUp, func(seq uint64, f events.Fact) error {
@@ -108,14 +108,15 @@ func (p *Positions) forget(ids []events.DirectoryID) {
 	}
 }
 
-// Record processes the fact about a follower that the stream has at seq.
+// Record updates a follower's commit position and state from the fact f, which has the sequence seq in the stream.
 //
 // A follower that was disconnected or removed stays so, whatever it reports itself, until the directory's owner admits
 // it again.
 //
-// A fact that arrives after a newer one is ignored, unless it is the newest that sets the state. The stream retains one
-// fact per follower, so a position report can replace such a fact before it is read. Positions then receives it only
-// from its publisher, and late.
+// Facts can arrive out of order. The stream retains one fact per follower, so a position report can replace a fact that
+// sets the state before that fact is read. The replaced fact then reaches Record only directly from its publisher, and
+// late. So the state of a late fact still counts, unless a newer fact has set the state. Any other late fact is
+// ignored.
 func (p *Positions) Record(seq uint64, f events.PositionCommitted) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -145,8 +146,9 @@ func setsState(f events.PositionCommitted) bool {
 	return f.Registered || f.State != events.ClientConnected
 }
 
-// statePersists reports whether a follower keeps its state, was, despite a fact that has another. Until it is registered
-// again, a removed follower stays removed, and a disconnected one can only be removed.
+// statePersists reports whether a follower remains in its previous state although the fact f names another state. The
+// parameter was is that previous state. Until the owner registers it again, a removed follower stays removed, and a
+// disconnected follower can only become removed.
 func statePersists(was events.ClientState, f events.PositionCommitted) bool {
 	switch {
 	case f.Registered || f.State == was:
@@ -185,9 +187,12 @@ func (p *Positions) Pin(id events.DirectoryID, name string, since events.Positio
 	})
 }
 
-// Needed returns the lowest position that a directory's followers have committed or pinned; the log after it must be
-// retained. It ignores followers for which counts is false, disconnected ones, and the owner, whose checkpoint the
-// trimmer has. It returns [Everything] if no follower needs the log, and zero until the followers are known.
+// Needed returns the position after which a directory's log must be retained. That is the lowest position that a
+// follower has committed, or that [Positions.Pin] holds for a follower that is being admitted. Needed ignores the
+// commit positions of disconnected and removed followers, and of followers for which counts returns false. It also
+// ignores the follower named owner, because the trimmer respects the owner's checkpoint anyway. It returns [Everything]
+// if no follower needs the log. Until the followers' positions have been read, it returns zero, which allows no
+// trimming.
 func (p *Positions) Needed(id events.DirectoryID, owner string, counts func(events.PositionCommitted) bool) events.Position {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -217,7 +222,8 @@ func (p *Positions) Last(id events.DirectoryID, name string) (events.PositionCom
 	return events.PositionCommitted{}, 0
 }
 
-// waitedFor reports whether the journal waits for the follower.
+// waitedFor reports whether the follower may delay the trimming of the journal: it has published a fact, and is neither
+// disconnected nor removed.
 func (c *follower) waitedFor() bool {
 	return c.seq > 0 && c.fact.State != events.ClientDisconnected && c.fact.State != events.ClientRemoved
 }
@@ -243,6 +249,7 @@ func (p *Positions) Overruled(id events.DirectoryID) []events.PositionCommitted 
 	return p.list(id, func(c *follower) bool { return c.overruled })
 }
 
+// list returns the latest fact of each of a directory's followers for which wanted is true, sorted by name.
 func (p *Positions) list(id events.DirectoryID, wanted func(*follower) bool) []events.PositionCommitted {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -256,8 +263,9 @@ func (p *Positions) list(id events.DirectoryID, wanted func(*follower) bool) []e
 	return all
 }
 
-// Starts returns the [events.HistoryStarts] of a directory's followers, without those at exceptSite. Removed followers
-// count: their site keeps its journal while the copy moves to another node.
+// Starts returns the positions in the [events.HistoryStarts] that a directory's followers have reported, leaving out
+// the followers at exceptSite. Removed followers are included, because their site keeps its journal while the copy
+// moves to another node.
 func (p *Positions) Starts(id events.DirectoryID, exceptSite string) (all []events.Position) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -301,7 +309,10 @@ type reporter struct {
 // and both copies run.
 type reporters []reporter
 
-// withReport returns the reporters after another report.
+// withReport returns the connections that report in one follower's name, after connection has reported the committed
+// mark. That connection moves to the end of the list, and connections that have long been silent are dropped. If a
+// connection reports again after another one, that is counted as a return. Repeated returns of two connections show
+// that two copies run under the same name.
 func (rs reporters) withReport(connection string, mark events.Mark, now time.Time) reporters {
 	r := reporter{connection: connection, grace: reporterGrace}
 	if last := len(rs) - 1; last >= 0 && mark.Position < rs[last].mark.Position {
@@ -331,7 +342,9 @@ func (rs reporters) withReport(connection string, mark events.Mark, now time.Tim
 	return append(rest[excess:], r)
 }
 
-// duplicated reports whether two copies are reporting.
+// duplicated reports whether two copies run under one follower's name. The evidence is that at least two connections
+// have each reported again after another connection, reporterReturns times. After a mere restart the old connection
+// would fall silent.
 func (rs reporters) duplicated() bool {
 	returning := 0
 	for _, r := range rs {
@@ -342,7 +355,8 @@ func (rs reporters) duplicated() bool {
 	return returning > 1
 }
 
-// marks returns the marks of the reporters that may still be running, lowest first.
+// marks returns the last reported marks of those connections of one follower whose copies may still be running, lowest
+// first.
 func (rs reporters) marks(now time.Time) []events.Mark {
 	var marks []events.Mark
 	duplicated := rs.duplicated()
@@ -378,8 +392,10 @@ type Duplicates struct {
 	Least, Most events.Mark
 }
 
-// RecordReport records that a connection reports a follower's committed mark. From then on nothing is trimmed that this
-// copy, or another with the follower's name, may need. Reports without a connection are ignored.
+// RecordReport records that a connection reports a follower's committed mark. If the follower's data folder was copied,
+// two copies may report under the same name, each on its own connection. From this call on, nothing is trimmed that any
+// of them may need. The result says whether two copies are confirmed, and has their lowest and highest marks. A report
+// with an empty connection is ignored.
 func (p *Positions) RecordReport(id events.DirectoryID, name, connection string, mark events.Mark) Duplicates {
 	if connection == "" {
 		return Duplicates{}
@@ -393,8 +409,10 @@ func (p *Positions) RecordReport(id events.DirectoryID, name, connection string,
 	return Duplicates{Confirmed: c.reporters.duplicated(), Least: marks[0], Most: marks[len(marks)-1]}
 }
 
-// unpublishedNeed returns the position from which a possible second copy of a follower needs the log. It returns
-// [Everything] if there is no such copy, or once it is confirmed and has its own fact in the stream. mu is held.
+// unpublishedNeed returns the position after which the log is needed by a possible second copy that reports under a
+// follower's name. The stream has only one commit position per name, so it does not show that need. The result is
+// [Everything], which holds nothing back, if only one connection reports. It is also [Everything] once the second copy
+// is confirmed and has its own fact in the stream. mu is held.
 func (p *Positions) unpublishedNeed(id events.DirectoryID, name string, now time.Time) events.Position {
 	c := p.followers[id][name]
 	if len(c.reporters) < 2 {

@@ -9,9 +9,10 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Replay reads the log from the last checkpoint to its current end, and queues every message. Each must continue the
-// one before. It returns when the last one is queued. The log may have been trimmed exactly up to the checkpoint. A log
-// that ends before the checkpoint, or before the store's safe marker, has lost acknowledged messages and is rejected.
+// Replay reads the log from the store's last checkpoint to its current end, and queues every message to be applied.
+// Each message must continue the one before it. Replay returns when the last message is queued. The log may have been
+// trimmed exactly up to the checkpoint. If the log ends before the checkpoint, or before the message that the store has
+// recorded as durable, it has lost acknowledged messages, and Replay fails with [ErrLostTail].
 func (a *Applier) Replay(ctx context.Context) error {
 	state, err := a.cfg.Log.State(ctx)
 	if err != nil {
@@ -45,13 +46,16 @@ func (a *Applier) Salvage(ctx context.Context, next func(end events.Position) er
 		return err
 	}
 	err = a.replayUpTo(ctx, state.Last, next)
-	whole := err == nil && a.LastSequence() >= a.knownSafe // a stale state may end before the checkpoint
+	// A stale state of the log may end before the checkpoint, so the applier's own last sequence is compared with the
+	// last sequence that the store has recorded as durable.
+	whole := err == nil && a.LastSequence() >= a.knownSafe
 	a.finishReplay(whole)
 	return err
 }
 
-// checkRecovered ends the store's recovery once everything that it may have applied before is applied again. mu is
-// held, so that happens before [Applier.AwaitReplayed] returns.
+// checkRecovered tells the store that its recovery from an unclean stop is over, once every message that it may have
+// applied before the stop has been applied again. mu is held, so the store is told before [Applier.AwaitReplayed]
+// returns.
 func (a *Applier) checkRecovered() {
 	if a.recovers && a.drained(a.replayTo) {
 		a.recovers = false
@@ -59,7 +63,8 @@ func (a *Applier) checkRecovered() {
 	}
 }
 
-// replayUpTo queues the log's messages after the last checkpoint, up to the sequence last or an error of next.
+// replayUpTo queues the log's messages after the last checkpoint, up to the sequence last. Before it queues a message,
+// it calls the callback next with the position at which the message ends, and stops if that call fails.
 func (a *Applier) replayUpTo(ctx context.Context, last uint64, next func(end events.Position) error) error {
 	if last > a.LastSequence() {
 		turn, err := a.cfg.Log.Memory().Turns(memory.Replay).Take(ctx)
@@ -90,8 +95,9 @@ func (a *Applier) isReplaying() bool {
 	return a.pacer.replaying
 }
 
-// replayCallback returns a callback that checks that each message continues the one before, starting at previous, calls
-// next with its end, and queues it.
+// replayCallback returns the function that a replay calls with each message of the log. That function checks that the
+// message continues the one before it; the first message must continue the mark previous. It then calls the callback
+// next with the position at which the message ends, and queues the message unless that call fails.
 func (a *Applier) replayCallback(
 	ctx context.Context, previous events.Mark, next func(end events.Position) error,
 ) func(bus.Message) error {
@@ -108,7 +114,7 @@ func (a *Applier) replayCallback(
 		if err := next(previous.Position); err != nil {
 			return err
 		}
-		a.cfg.Log.Memory().MakeRoom(0) // the server loads the log's blocks
+		a.cfg.Log.Memory().MakeRoom(0) // the NATS server takes memory too, as it loads the log's blocks
 		if err := a.Reserve(ctx, len(m.Data)); err != nil {
 			return err
 		}
@@ -121,8 +127,9 @@ func (a *Applier) replayCallback(
 // repairHint is the first remedy for a journal that does not match its store. The host adds the alternatives.
 const repairHint = "bring back the newer files of the journal"
 
-// lostTail returns the error for a log that ends before the mark until, which it is known to have reached. evidence is
-// the phrase that explains how that is known.
+// lostTail returns the error for a log that has lost its newest messages: the log is known to have reached the mark
+// until, in the message with the given sequence, but it ends earlier now. evidence is the phrase of the error that says
+// how that is known, such as "it was known to be safe".
 func (t *trimmer) lostTail(ctx context.Context, state bus.State, evidence string, until events.Mark, sequence uint64) error {
 	ends := "is empty"
 	if state.Last >= state.First {
@@ -134,8 +141,10 @@ func (t *trimmer) lostTail(ctx context.Context, state bus.State, evidence string
 		t.log.Name(), ends, state.Last, evidence, until.Position, sequence, ErrLostTail, repairHint)
 }
 
-// checkReplayed rejects a log whose message at seq, if it still has one, does not end at mark: the log was rolled back
-// and continued differently. A store that was filled by a first sync has no message yet.
+// checkReplayed checks that the log agrees with the store's checkpoint, which is at mark and at the sequence seq. If
+// the message at seq ends at another mark, the log was rolled back and continued differently, and the result is
+// [ErrDiverged]. There is nothing to check if that message has been trimmed, or if seq is zero, as in a store that a
+// first sync has just filled.
 func (t *trimmer) checkReplayed(ctx context.Context, state bus.State, seq uint64, mark events.Mark) error {
 	if seq == 0 || seq < state.First {
 		return nil

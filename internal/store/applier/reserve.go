@@ -12,12 +12,13 @@ import (
 // reservation is a waiting call of Reserve.
 type reservation struct{ bytes int } // not empty, so that each has its own address
 
-// Reserve waits until n more bytes may be unapplied, and reserves them. The caller calls [Applier.Release] after
-// passing the bytes to Logged, or abandoning them. Callers are served in order of arrival. A single request larger than
-// the bound is granted when nothing else is unapplied or reserved. A run must be reserved as a whole, before its first
-// part is logged.
+// Reserve waits until n more bytes of messages fit into the applier's memory ([UnappliedBytesMax]), and reserves them.
+// The caller calls [Applier.Release] after passing the messages to Logged, or abandoning them. Callers are served in
+// order of arrival. A single request larger than the bound is granted when nothing else is unapplied or reserved. A run
+// must be reserved as a whole, before its first part is logged.
 //
-// Under a memory limit the bytes must also fit into the pool of all directories, or else wait for its overdraft.
+// Under a memory limit, the bytes must also fit into a pool that all directories share. If they do not, and this
+// applier will free no memory by itself, Reserve waits for its turn to exceed the pool, which is called an overdraft.
 func (a *Applier) Reserve(ctx context.Context, n int) error {
 	a.mu.Lock()
 	mayGoFirst := a.failure == nil && len(a.reservations) == 0
@@ -54,8 +55,10 @@ func (a *Applier) Reserve(ctx context.Context, n int) error {
 	return a.reserveOverdraft(ctx, n)
 }
 
-// drains reports whether some of the applier's memory will be freed without a further reservation. While messages are
-// delayed, a reservation may belong to an append that waits for them to be applied. mu is held.
+// drains reports whether some of the applier's memory will be freed even if no further reservation is granted, so that
+// waiting for memory makes sense. Reserved bytes normally count, because they will be logged and applied. They do not
+// count while a configured delay holds messages back: the reservation may then belong to an append that itself waits
+// for those messages to be applied. mu is held.
 func (a *Applier) drains() bool {
 	if a.reserved > 0 && !a.delayed.on {
 		return true
@@ -85,8 +88,9 @@ func (a *Applier) reserveOverdraft(ctx context.Context, n int) error {
 	return nil
 }
 
-// ReserveAhead is [Applier.Reserve] for a caller that blocks all other writers from using their reservations. It
-// neither queues after them nor counts their reservations, because it would then wait for itself.
+// ReserveAhead reserves memory for n bytes of messages, like [Applier.Reserve], for a caller that keeps all other
+// writers from using their reservations. It does not queue after those writers, and does not count their reservations
+// against the bound. They cannot release anything until the caller is done, so waiting for them would deadlock.
 func (a *Applier) ReserveAhead(ctx context.Context, n int) error {
 	return a.wait(ctx, func() bool {
 		if a.unapplied > 0 && a.unapplied+n > UnappliedBytesMax {
@@ -171,9 +175,10 @@ func (a *Applier) AddGrowth(n int) {
 	a.updateAccount()
 }
 
-// updateAccount reports how much this directory has yet to write: reserved bytes to the log and to an image, logged
-// bytes to an image, and the records of applied entries to the next checkpoint. After the applier has ended, that is
-// zero. It also updates the share of memory. mu is held.
+// updateAccount tells the disk space account how many bytes this directory has yet to write. Reserved bytes count
+// twice, because they go to the log and then to an image. Logged bytes go only to an image. Each applied entry adds a
+// record to the next checkpoint. updateAccount also sets the applier's share of the memory pool. After the applier has
+// ended, both amounts are zero. mu is held.
 func (a *Applier) updateAccount() {
 	if a.failure != nil {
 		a.account.Set(0)

@@ -27,9 +27,10 @@ type place struct {
 	previous events.Mark
 }
 
-// search returns the place before the first message in [first, end) for which before is false, or at end if there is
-// none. before must be true for a prefix of the messages. Probes start at the end that from selects, in growing
-// strides.
+// search returns the place just before the first message in the sequences [first, end) for which the predicate before
+// is false. If there is no such message, it returns the place at end. The predicate must be true up to some message and
+// false from then on. The parameter from selects whether probing starts at the oldest or the newest message, and the
+// probes move away from there in growing strides.
 func (t *trimmer) search(
 	ctx context.Context, first, end uint64, from near, before func(seq uint64, ends events.Mark) bool,
 ) (place, error) {
@@ -54,7 +55,8 @@ func (t *trimmer) search(
 	return at, nil
 }
 
-// lookUp calls find with the log's state, and retries if the log was trimmed meanwhile.
+// lookUp calls find with the log's current range of sequences, and returns its result. If find misses a message because
+// the log was trimmed meanwhile, lookUp calls it again with the new range.
 func (t *trimmer) lookUp(ctx context.Context, find func(bus.State) (uint64, error)) (uint64, error) {
 	for {
 		state, err := t.log.State(ctx)
@@ -104,8 +106,8 @@ func Locate(ctx context.Context, log *bus.Log, position events.Position) (sequen
 
 // TimeOf returns when the entry at a position was published. Errors are those of [Locate].
 //
-// It remembers its last results: a search takes about ten requests, and both sites repeat several for each diverged
-// directory every few seconds.
+// Recent results are cached. A search takes about ten requests, and for each diverged directory both sites ask for the
+// same few positions every few seconds.
 func TimeOf(ctx context.Context, log *bus.Log, position events.Position) (events.Instant, error) {
 	return log.Times.Get(position, func() (events.Instant, error) {
 		seq, err := Locate(ctx, log, position)
@@ -118,9 +120,10 @@ func TimeOf(ctx context.Context, log *bus.Log, position events.Position) (events
 	})
 }
 
-// LocateTime returns the sequence of the last message that was published at or before a time, by its writer's clock, or
-// [ErrTrimmed] if there is none. It considers the messages that end at from or later, and before to. If the clock was set
-// back across the time among those, the result is one of several such boundaries.
+// LocateTime returns the sequence of the last message that was published at or before the time when, by its writer's
+// clock. It returns [ErrTrimmed] if there is no such message. Only messages that end at a position in [from, to) are
+// considered. If the writer's clock was set back within that range, the timestamps may pass the wanted time more than
+// once, and the result is any one of those places.
 func LocateTime(ctx context.Context, log *bus.Log, from, to events.Position, when events.Instant) (sequence uint64, err error) {
 	t := &trimmer{log: log}
 	return t.lookUp(ctx, func(state bus.State) (uint64, error) {
@@ -137,11 +140,12 @@ func LocateTime(ctx context.Context, log *bus.Log, from, to events.Position, whe
 	})
 }
 
-// Find returns the sequence of the message that continues a history which ends at mark. If the log ends at mark, that
-// is one past its last sequence.
+// Find returns the sequence of the first message that a copy which ends at mark still needs. If the log ends at mark
+// too, the result is one past the log's last sequence.
 //
-// It fails with [ErrTrimmed] if the log begins later, and with [ErrDiverged] if it holds another history. The latter
-// also matches [ErrAhead] if the log is shorter, and so may hold the same history.
+// Find fails with [ErrTrimmed] if the log begins after mark, and with [ErrDiverged] if the log holds another history.
+// If the log ends before mark, it may still hold the same history, so the error matches both [ErrDiverged] and
+// [ErrAhead].
 func Find(ctx context.Context, log *bus.Log, mark events.Mark) (uint64, error) {
 	t := &trimmer{log: log}
 	return t.lookUp(ctx, func(state bus.State) (uint64, error) {

@@ -20,8 +20,10 @@ const (
 	spreadRestMax = 20 * time.Millisecond
 )
 
-// spreads reports whether to write back now, when the oldest uncommitted message has some age. It declines if at this
-// rate the bound of bytes is reached before the interval ends: throughput then matters more than lag.
+// spreads reports whether a mirrored copy should write applied data to disk now, ahead of its next checkpoint. age is
+// the age of the oldest message that is in no checkpoint. A checkpoint is due when that age reaches interval, or when
+// bound bytes have been applied. The result is false if, at the present rate, the bytes reach their bound first: under
+// such a load, throughput matters more than a replica's lag.
 func (p pacer) spreads(marks Marks, bound uint64, age, interval time.Duration) bool {
 	applied, committed := marks.Applied.Bytes, marks.Committed.Bytes
 	inWindow := age >= interval/spreadDelayPart && age < interval
@@ -34,8 +36,10 @@ func (p pacer) spreads(marks Marks, bound uint64, age, interval time.Duration) b
 	return partOfBound < partOfInterval
 }
 
-// spreadWriteBack writes back what has been applied, if the copy is mirrored and it is time for that. since is when the
-// checkpoint interval began. It stops resting as soon as other work is due.
+// spreadWriteBack gradually writes a mirrored copy's applied data to disk ahead of the next checkpoint, if it is time
+// for that. A checkpoint that wrote everything at once would slow the log's syncs, and so increase a replica's lag.
+// since is when the checkpoint interval began. The writeback rests between its parts, but stops resting as soon as a
+// checkpoint, another writeback or a trim is due.
 func (a *Applier) spreadWriteBack(ctx context.Context, since time.Time) error {
 	a.mu.Lock()
 	marks, pace := a.marks, a.pacer
@@ -56,6 +60,7 @@ func (a *Applier) spreadWriteBack(ctx context.Context, since time.Time) error {
 	})
 }
 
+// hasTask reports whether a checkpoint or a writeback is due now, regardless of the checkpoint interval.
 func (a *Applier) hasTask() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()

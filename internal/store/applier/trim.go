@@ -43,8 +43,9 @@ type trimmer struct {
 	landmarks landmarks
 }
 
-// hasWork reports whether, since the last trim, the followers need less, the wanted history has changed, or the history
-// has outgrown its space.
+// hasWork reports whether another trim may free something. That is so if, since the last trim, the followers have
+// advanced, or the history (the old messages that are retained on request) is wanted to another extent or has outgrown
+// its space.
 func (t *trimmer) hasWork() bool {
 	if t.below == nil {
 		return false
@@ -52,8 +53,9 @@ func (t *trimmer) hasWork() bool {
 	return t.below() > t.needed || t.wantedRetention() != t.retention || t.log.Crowded()
 }
 
-// settled reports whether nothing more can be trimmed before the next checkpoint: no follower limited the last trim,
-// and there is no history, which also depends on time and disk space.
+// settled reports whether nothing more can be trimmed before the next checkpoint. That takes two things. No follower
+// was before the committed mark at the last trim. And no old messages are retained as history, because how many of
+// those may stay changes with time and with the free disk space.
 func (t *trimmer) settled(committed events.Mark) bool {
 	if t.below == nil {
 		return true
@@ -61,9 +63,10 @@ func (t *trimmer) settled(committed events.Mark) bool {
 	return t.needed >= committed.Position && t.retention == (retention{}) && t.log.Kept() == 0
 }
 
-// trim drops the messages that are below every follower's commit position, are at least [bus.TrimSlack] before this
-// store's checkpoint, and are not retained as history. Without history, it trims only if that frees at least step
-// bytes, or a whole block file.
+// trim deletes the oldest messages of the log: those that every follower has committed, and that lie at least
+// [bus.TrimSlack] bytes before committed, this store's checkpoint. It spares the history, the old messages that
+// [Config.History] asks to retain. If there is no history, it trims only if that frees at least step bytes, or a whole
+// block file of the stream.
 func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) error {
 	if t.below == nil {
 		return nil
@@ -95,7 +98,9 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 		return t.trimHistory(ctx, state, committed, unneeded)
 	}
 
-	if step == trimStep && first > state.First { // a landmark is near the cut, and no writer needs the last megabytes
+	// Cutting at the start of a block file saves the search, but leaves some megabytes. That will do if no writer waits for
+	// space (the step is the normal one), and a landmark has moved first close to the exact cut.
+	if step == trimStep && first > state.First {
 		seq, ends, ok := t.log.FirstOfBlock(first)
 		if ok && seq > state.First && unneeded(seq, ends) {
 			return t.cut(ctx, seq, ends, committed)
@@ -108,8 +113,9 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 	return t.cut(ctx, cut.seq, cut.previous, committed)
 }
 
-// drop deletes the messages below a sequence, none of which ends after reach. Every kind of trim uses it, so that none
-// deletes what a follower or this store's replay needs.
+// drop deletes the messages whose sequences are lower than below. The caller guarantees that none of them ends after
+// the mark reach. drop fails if a follower, or a replay from this store's checkpoint committed, needs anything before
+// reach. Every kind of trim goes through drop, so that this check covers them all.
 func (t *trimmer) drop(ctx context.Context, below uint64, reach, committed events.Mark) error {
 	if needed := min(t.needed, committed.Position); reach.Position > needed {
 		return fault.New(fault.Internal, "broken invariant: a trim would reach %v, but the log is needed after %v", reach.Position, needed)
@@ -127,7 +133,8 @@ func (t *trimmer) drop(ctx context.Context, below uint64, reach, committed event
 	return t.log.Trim(ctx, below)
 }
 
-// cut is drop for a log without history. reach is at most one message after the last that it deletes.
+// cut deletes the messages whose sequences are lower than below, in a log that retains no old messages as history.
+// reach is the end of the last deleted message, or of the message after it. committed is the store's checkpoint.
 func (t *trimmer) cut(ctx context.Context, below uint64, reach, committed events.Mark) error {
 	if err := t.drop(ctx, below, reach, committed); err != nil {
 		return err
@@ -195,10 +202,12 @@ func (t *trimmer) wantedRetention() retention {
 // historyEstimated reports whether the size of the history is still only estimated, as it is after the log is opened.
 func (t *trimmer) historyEstimated() bool { return t.log.Kept() > 0 && t.log.KeptBelow() == 0 }
 
-// trimHistory determines how much of the log is history, and trims the part that is not wanted or does not fit.
+// trimHistory trims a log that has a history: old messages that could be trimmed, but that [Config.History] asks to
+// retain. unneeded reports whether a message could be trimmed. trimHistory deletes the part of the history that is no
+// longer wanted or does not fit into its space, and tells the log how much history remains.
 //
-// Messages that have become history remain history even if a returning follower needs them. They are then not trimmed,
-// but still do not count towards the log's limit, so they never make writers wait.
+// A message that has become history remains history even if a returning follower needs it. Such a message is not
+// trimmed, but it still does not count towards the log's limit, so it never makes writers wait.
 func (t *trimmer) trimHistory(
 	ctx context.Context, state bus.State, committed events.Mark, unneeded func(uint64, events.Mark) bool,
 ) error {
@@ -241,7 +250,9 @@ func (t *trimmer) trimHistory(
 		}
 	}
 
-	// Keep the estimate until the followers are known, and while a follower needs messages that must have been history.
+	// After the log is opened, the size of its history is only an estimate. A larger estimate stays in force until the
+	// followers are known. It also stays while the rest of the log exceeds the limit, because a follower then needs
+	// messages that must have been history before.
 	_, limit := t.log.Size()
 	followersUnknown := t.needed == 0
 	restExceedsLimit := limit > 0 && state.Bytes-historyBytes > limit
@@ -258,7 +269,8 @@ func (t *trimmer) trimHistory(
 	return t.log.Keep(ctx, end.seq, keptFrom(cut))
 }
 
-// historyEnd returns where the log would begin if it retained no history.
+// historyEnd returns the end of the log's history, the old messages that are retained only on request. That is where
+// the log would begin if every message for which unneeded is true were trimmed.
 func (t *trimmer) historyEnd(ctx context.Context, state bus.State, unneeded func(uint64, events.Mark) bool) (place, error) {
 	known := min(max(state.First, t.log.KeptBelow()), state.Last+1) // the messages before it are history already
 	end, err := t.search(ctx, known, state.Last+1, nearEnd, unneeded)
@@ -276,7 +288,9 @@ type sizeEstimator struct {
 	overhead float64 // bytes per message
 }
 
-// newEstimator measures the overhead per message from the first and last messages of a log that is not empty.
+// newEstimator returns an estimator of sizes within a log that is not empty. Marks count only the bytes of entries, so
+// the estimator needs the average overhead of a message. That follows from the log's total size and the marks of its
+// first and last messages.
 func (t *trimmer) newEstimator(ctx context.Context, state bus.State) (sizeEstimator, error) {
 	m, err := t.log.Get(ctx, state.First)
 	if err != nil {
@@ -322,7 +336,8 @@ type landmark struct {
 	ends events.Mark
 }
 
-// record adds a landmark if landmarkBytes have passed since the last one. Calls must be in log order.
+// record remembers where the applied message at seq ends, as a landmark that shortens later searches of the log. It
+// does nothing unless landmarkBytes of entries have passed since the last landmark. Calls must be in log order.
 func (l *landmarks) record(seq uint64, ends events.Mark) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -333,8 +348,9 @@ func (l *landmarks) record(seq uint64, ends events.Mark) {
 	l.all = append(l.all[excess:], landmark{seq, ends})
 }
 
-// narrow returns a subrange of the sequences [first, end) in which a search has the same result. It drops the landmarks
-// before first.
+// narrow shortens the range of sequences [first, end) in which to search for the first message for which the predicate
+// before is false. It tests the predicate on the landmarks, which are remembered ends of some messages, and so reads
+// nothing from the log. It also forgets the landmarks below first.
 func (l *landmarks) narrow(first, end uint64, before func(seq uint64, ends events.Mark) bool) (uint64, uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

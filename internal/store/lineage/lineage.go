@@ -52,7 +52,8 @@ type Suffix struct {
 	Entries, Bytes uint64
 }
 
-// Compare returns how ours, this copy's history, is related to theirs.
+// Compare returns how this copy's history (ours) is related to another copy's history (theirs): whether they are the
+// same, one continues the other, or they have diverged, and after which mark.
 func Compare(ours, theirs History) Relation {
 	empty := ours.End == (events.Mark{}) || theirs.End == (events.Mark{})
 	otherID := ours.ID != "" && theirs.ID != "" && ours.ID != theirs.ID
@@ -81,7 +82,8 @@ func (h History) Covers(other History) bool {
 	return kind == Same || kind == Lagging
 }
 
-// Lacks reports whether a history is known not to pass through a position, however its last tag goes on.
+// Lacks reports whether the history is known not to contain the position at, even if more entries are added to its last
+// tag.
 func (h History) Lacks(at events.Position) bool {
 	i, found := h.find(at.Tag())
 	switch {
@@ -94,11 +96,14 @@ func (h History) Lacks(at events.Position) bool {
 	}
 }
 
+// relation returns a [Relation] of a kind, with the part of each history that comes after their common mark.
 func relation(kind Kind, ours, theirs History, common events.Mark, exact bool) Relation {
 	return Relation{Kind: kind, Common: common, Exact: exact, Ours: ours.after(common), Theirs: theirs.after(common)}
 }
 
-// ClaimsOnly reports whether the suffix has no entries, so that it leaves the images unchanged.
+// ClaimsOnly reports whether this end of a history consists only of claims, and so leaves the images unchanged. A claim
+// that was made after a loss of journal entries does not qualify, because the images may contain some of the lost
+// writes.
 func (s Suffix) ClaimsOnly() bool {
 	lost := slices.ContainsFunc(s.Tags, func(t events.TagClaimed) bool { return t.Reason == events.TagLost })
 	return s.Entries == 0 && s.Bytes == 0 && !lost
@@ -127,9 +132,11 @@ func (h History) end() point {
 	return point{mark: h.End}
 }
 
-// contains reports whether a history passes through a point. A claim's chain covers everything before it, and a tag has
-// one writer, whose entries are sequential. So two histories with the same claim have the same entries in that tag, as
-// far as both go.
+// contains reports whether the history passes through a point, which is a mark of another history with the claim of the
+// mark's tag, if that is known. The answer is unknown if the claims that would decide are forgotten. A history stores
+// no chains of single entries, but it does not need them: a claim's chain covers everything before the claim, and a tag
+// has one writer, whose entries are sequential. So two histories with the same claim have the same entries in that tag,
+// as far as both go.
 func (h History) contains(p point) answer {
 	at := p.mark.Position
 	if p.mark == (events.Mark{}) {
@@ -157,8 +164,10 @@ func (h History) contains(p point) answer {
 	return unknown
 }
 
-// containsForgotten is contains for a mark whose tag precedes the first known one. Tags only grow, so the history has
-// nothing between that first tag and the mark that it continues.
+// containsForgotten reports whether the history passes through a mark whose tag is older than all tags that the history
+// remembers. The only mark known from that time is the predecessor of the oldest remembered claim, or the history's end
+// if it remembers no claim. Tags only grow, so the history has nothing between that mark and that claim. For an earlier
+// mark, the answer is unknown.
 func (h History) containsForgotten(m events.Mark) answer {
 	last := h.End
 	if len(h.Tags) > 0 {
@@ -198,8 +207,9 @@ func (h History) after(m events.Mark) Suffix {
 	}
 }
 
-// divergencePoint returns the last mark that two diverged histories have in common: the earlier of their exits from
-// their last common tag. If exact is false, the result is as [Relation].Common describes.
+// divergencePoint returns the last mark that two diverged histories have in common. It finds the last tag that both
+// have, and takes the earlier of the two marks at which they leave that tag or end in it. If exact is false, common is
+// only some mark at or before the divergence, or zero if no common mark is known.
 func divergencePoint(ours, theirs History) (common events.Mark, exact bool) {
 	for i := len(ours.Tags) - 1; i >= 0; i-- {
 		j, found := theirs.find(ours.Tags[i].Tag)
@@ -226,8 +236,8 @@ func divergencePoint(ours, theirs History) (common events.Mark, exact bool) {
 	return branchesOff(theirs, ours)
 }
 
-// branchesOff returns the mark that h's first known tag continues, if other contains that mark and continues
-// differently.
+// branchesOff reports whether two histories diverge right before the oldest known claim of h: the history other
+// contains the mark that this claim continues, but not the claim itself. If so, branchesOff also returns that mark.
 func branchesOff(h, other History) (events.Mark, bool) {
 	if len(h.Tags) == 0 {
 		return events.Mark{}, false
@@ -265,11 +275,13 @@ const (
 	IsPrimary                       // it is the primary
 )
 
-// Decide returns what ours does about theirs, based on tags and ends rather than messages.
+// Decide returns what a copy with the history ours does about a source with the history theirs, which it is to follow.
+// r is the result of [Compare] for the two, so the decision rests on tags and ends rather than messages.
 //
-// Only entries can be lost, never claims that no entry follows. So if two histories have diverged by claims alone, a
-// primary's wins, else the one with more entries, else the one with later claims. That is a total order of histories
-// ([Less]), so copies that follow each other converge on one, and none oscillates.
+// Dropping claims that no entry follows loses no data. So if a side has only such claims after the divergence, it can
+// give way. The history of a source that is or follows a primary wins. Otherwise the history with more entries wins,
+// and then the one with later claims. That is a total order of histories ([Less]), so copies that follow each other
+// converge on one history, and none oscillates.
 func Decide(ours, theirs History, r Relation, source Authority) Decision {
 	switch r.Kind {
 	case Same, Lagging:
@@ -285,8 +297,10 @@ func Decide(ours, theirs History, r Relation, source Authority) Decision {
 	return Forgotten
 }
 
-// decideAhead decides about a source whose history is a prefix of ours. The source may soon receive, or apply, the rest
-// from its owner. But it never receives claims with which another site superseded that owner, so the copy drops those.
+// decideAhead decides what a copy does about a source whose history, theirs, is a prefix of the copy's own. Usually the
+// source will soon receive or apply the rest from its owner, so the copy waits, or follows at once if the source is the
+// primary. But if the rest consists only of claims with which another site superseded that owner, the source will never
+// receive them. The copy then drops those claims, unless the source has no contact with a primary.
 func decideAhead(theirs History, r Relation, source Authority) Decision {
 	owner := theirs.owner()
 	onlySuperseded := owner != "" && r.Ours.ClaimsOnly() && r.Ours.startsElsewhere(owner)
@@ -299,8 +313,10 @@ func decideAhead(theirs History, r Relation, source Authority) Decision {
 	return Await
 }
 
-// decideDiverged decides about a source whose history has diverged from ours. Unless one side has only claims to lose,
-// that is a split brain.
+// decideDiverged decides what a copy with the history ours does about a source whose history, theirs, has diverged from
+// it. If the copy has only claims after the common mark, and the source's history takes precedence, the copy drops
+// those claims. Otherwise, if the source has only claims there and no contact with a primary, the copy waits for the
+// source to give way. Anything else is a split brain.
 func decideDiverged(ours, theirs History, r Relation, source Authority) Decision {
 	if !r.Exact {
 		return SplitBrain
@@ -326,8 +342,8 @@ func (h History) owner() string {
 	return ""
 }
 
-// Less reports whether a copy that ends at a holds less than one that ends at b. Within one history, that is the
-// earlier end.
+// Less reports whether a copy that ends at the mark a holds less than a copy that ends at the mark b: fewer entries, or
+// as many entries and an earlier position. If both copies have the same history, that is the copy which ends earlier.
 func Less(a, b events.Mark) bool {
 	if a.Entries != b.Entries {
 		return a.Entries < b.Entries
@@ -335,10 +351,14 @@ func Less(a, b events.Mark) bool {
 	return a.Position < b.Position
 }
 
-// ExactVersions returns the range (after, upTo] of versions that identify the same content in two copies. It ends with
-// the common part of the histories, because later tags may have been assigned twice. It begins at the last claim made
-// after a loss of journal entries, because until then images may contain some of the lost writes. The oldest known
-// claim counts as such a claim, because any forgotten one may have been, unless it is the first of a cloned directory.
+// ExactVersions returns the range (after, upTo] in which equal versions of an object prove equal content in the copies
+// with these two histories.
+//
+// The range ends with the common part of the histories, because each side may have used the later tags for other
+// entries. It begins at the last claim that was made after a loss of journal entries, because an image with an older
+// version may contain some of the lost writes. A forgotten claim may have followed a loss too, so the range begins no
+// earlier than each side's oldest known claim. The exception is the first claim of a cloned directory, before which
+// nothing is forgotten.
 func ExactVersions(ours, theirs History) (after, upTo events.Position) {
 	for _, h := range []History{ours, theirs} {
 		for i, t := range h.Tags {
@@ -351,5 +371,6 @@ func ExactVersions(ours, theirs History) (after, upTo events.Position) {
 	return after, Compare(ours, theirs).Common.Position
 }
 
-// CloneChain returns the chain of the mark at which the history of a cloned directory begins. id is that history's.
+// CloneChain returns the chain of the mark at which the history of a cloned directory begins. id is the [History].ID of
+// the clone.
 func CloneChain(id string) events.Chain { return events.Chain(xxhash.Sum64String(id)) }

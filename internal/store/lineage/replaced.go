@@ -6,9 +6,10 @@ import (
 	"tidemark/events"
 )
 
-// Replacement returns the promotion in theirs that replaces the primary of ours, which is the site with the UUID self.
-// It returns nil if there is none, or if it is void: ours contains it, theirs has passed through self again, or ours has
-// overruled it by a forced promotion.
+// Replacement returns the claim of a forced promotion in the other history (Theirs) that replaces the primary of this
+// copy's history (Ours). self is the UUID of that primary's site. The result is nil if there is no such promotion, or
+// if it is void. It is void if this copy's history contains it, if the site self has claimed a later tag of the other
+// history, or if this copy's history overrules it with a forced promotion of its own.
 func (r Relation) Replacement(self string) *events.TagClaimed {
 	if r.Kind != Lagging && r.Kind != Diverged {
 		return nil
