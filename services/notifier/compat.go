@@ -4,8 +4,9 @@ import "tidemark/events"
 
 // This file supports sites that still run a notifier of release 0.2.0 to 0.4.0.
 
-// completeTraits returns the fact that completes an instance's record, or nil. An earlier release omits the traits that
-// it does not know from the record, but status and policy depend on them.
+// completeTraits returns a fact that records a running service instance again, with the traits (settings and abilities)
+// that its latest heartbeat reports. It returns nil if the existing record, known, is complete. A notifier of an
+// earlier release leaves the traits that it does not know out of that record, but status and policy depend on them.
 func completeTraits(k Key, known Instance, latest lastHeartbeat) events.Fact {
 	omitted := (known.FailureTimeout == 0 && latest.traits.FailureTimeout != 0) ||
 		(!known.PairingKeys && latest.traits.PairingKeys) ||

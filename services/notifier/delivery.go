@@ -20,8 +20,9 @@ import (
 // errBadReply marks a node's reply that does not match the request.
 var errBadReply = errors.New("the reply does not match this request")
 
-// emitRejected emits an event if n, the number of rejected replies to a request, is a power of two. The event is only
-// informational.
+// emitRejected publishes a lifecycle event that a node's reply to the request r was rejected. n counts the rejected
+// replies to that request. To avoid a flood, the event is published only if n is a power of two. The event is only
+// informational, so a failure to publish it is merely logged.
 func (s *Service) emitRejected(ctx context.Context, r Request, n uint, why error) {
 	if bits.OnesCount(n) > 1 {
 		return
@@ -36,7 +37,8 @@ func (s *Service) emitRejected(ctx context.Context, r Request, n uint, why error
 	}
 }
 
-// takeSeats returns the seats that have a request and no delivering goroutine, and marks them as being delivered.
+// takeSeats returns the seats that have a new acquire or release request, and no goroutine yet that delivers their
+// requests. It marks them as having one, so the caller must start those goroutines.
 func (s *Service) takeSeats() []events.SeatID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -53,8 +55,9 @@ func (s *Service) takeSeats() []events.SeatID {
 	return need
 }
 
-// nextOrFinish returns the next request to deliver for a seat. If there is none, it removes the seat from delivering
-// under the same lock, so that a new request always finds or starts a goroutine.
+// nextOrFinish returns the oldest unacknowledged request of a seat, or false if there is none. In that case the seat's
+// goroutine must end, and nextOrFinish notes that under the same lock. So a new request is always either seen by the
+// old goroutine, or gets a new one.
 func (s *Service) nextOrFinish(seat events.SeatID) (Request, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -66,8 +69,9 @@ func (s *Service) nextOrFinish(seat events.SeatID) (Request, bool) {
 	return r, ok
 }
 
-// deliver sends a request until the node replies or its incarnation is gone, and returns the acknowledgement to
-// publish. It returns nil if ctx ends.
+// deliver sends an acquire or release request to a node, again and again, and returns the node's reply as the
+// acknowledgement to publish. The request is addressed to one incarnation, which is one run of the node's service. If
+// that incarnation is gone, deliver returns a refusal in the node's name. It returns nil if ctx ends.
 func (s *Service) deliver(ctx context.Context, r Request) events.Fact {
 	a := r.Assignment
 	log := s.log.With("directory", a.Directory, "operation", a.Operation, "node", a.Node)
@@ -103,8 +107,9 @@ func (s *Service) deliver(ctx context.Context, r Request) events.Fact {
 	return nil
 }
 
-// isGone reports whether the log shows an incarnation as not alive. The state may lag, so it catches up before it
-// reports an unknown incarnation as gone.
+// isGone reports whether the incarnation (one run of a node's service) that an assignment names is not alive, according
+// to the stream INSTANCES. This notifier's state may lag and not know a new incarnation yet. So isGone reads the stream
+// to its end before it reports an unknown incarnation as gone.
 func (s *Service) isGone(ctx context.Context, a events.Assignment) (bool, error) {
 	lookup := func() (alive, former bool) {
 		s.mu.Lock()
@@ -130,7 +135,8 @@ func (s *Service) awaitGone(ctx context.Context, a events.Assignment) {
 	_ = s.fold.Await(ctx, events.StreamInstances, func() bool { return !s.state.Alive(a) })
 }
 
-// request makes one delivery attempt, which ends early if the instance is removed.
+// request sends the encoded request, body, to its node once, and returns the node's validated reply. It stops waiting
+// early if the addressed run of the node's service is recorded as gone.
 func (s *Service) request(ctx context.Context, r Request, body []byte) (events.Fact, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Delivery)
 	watched := make(chan struct{})
@@ -153,9 +159,10 @@ func (s *Service) request(ctx context.Context, r Request, body []byte) (events.F
 	return s.parseReply(r, m.Data)
 }
 
-// parseReply validates a node's reply, stamps it with the time, and shortens its message. It rejects a reply that does
-// not repeat the request's assignment: the agent of another incarnation may still be subscribed under the same name,
-// and replies with its own incarnation.
+// parseReply decodes a node's reply to the request r, stamps it with the time, and bounds the length of its texts. It
+// rejects a reply that does not repeat the request's assignment exactly. Such a reply can come from another incarnation
+// (run) of the node's service, which may still be subscribed under the same name, and which puts its own incarnation
+// into the reply.
 func (s *Service) parseReply(r Request, body []byte) (events.Fact, error) {
 	fact, err := events.Unmarshal(body)
 	if err != nil {
@@ -205,6 +212,7 @@ func refusal(r Request, err *fault.Error) events.Fact {
 	return &events.AcquireAcknowledged{Assignment: r.Assignment, Code: string(err.Code), Message: err.Message, At: now}
 }
 
+// pauseWhileAlive sleeps for d, but returns early if the incarnation that the assignment names is gone, or ctx ends.
 func (s *Service) pauseWhileAlive(ctx context.Context, a events.Assignment, d time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
@@ -264,8 +272,8 @@ type pendingAck struct {
 	stored chan struct{} // closed when the state includes it, from any notifier
 }
 
-// acknowledge queues an acknowledgement unless the log already has one. It returns when the state includes it, or ctx
-// ends.
+// acknowledge queues ack, the reply to the request r, to be stored in the stream NOTIFICATIONS, unless the stream
+// already has a reply to r. It returns once this notifier has read such a reply back from the stream, or when ctx ends.
 func (s *Service) acknowledge(ctx context.Context, r Request, ack events.Fact) {
 	a := &pendingAck{ack: ack, stored: make(chan struct{})}
 	s.mu.Lock()
@@ -276,7 +284,7 @@ func (s *Service) acknowledge(ctx context.Context, r Request, ack events.Fact) {
 	s.pendingAcks[r.Assignment] = a
 	var delay time.Duration
 	if s.replicated() && r.Assignment.Node != s.node.Name && s.state.Alive(r.Assignment) {
-		delay = headStart
+		delay = headStart // the notifier at the replying node has the same reply, and should store it first
 	}
 	s.mu.Unlock()
 
@@ -317,8 +325,9 @@ func (s *Service) storeAcks(ctx context.Context) {
 	}
 }
 
-// storeBatch tries once to store a batch of due acknowledgements, and returns its size. Losing the conditional append
-// is not an error.
+// storeBatch tries once to append a batch of the nodes' acknowledgements to the stream NOTIFICATIONS, and returns how
+// many the batch had. The append is conditional, and fails if another writer has appended first. That is not an error:
+// the acknowledgements that the stream still lacks stay queued for the next batch.
 func (s *Service) storeBatch(ctx context.Context) (count int, err error) {
 	ctx, cancel := s.logRequestContext(ctx)
 	defer cancel()
@@ -345,7 +354,8 @@ func (s *Service) storeBatch(ctx context.Context) (count int, err error) {
 
 func (s *Service) replicated() bool { return s.bus.Replicas() > 1 }
 
-// logRequestContext returns the context for one request to the log.
+// logRequestContext returns the context for one request to the control streams. It has a timeout only if they are
+// replicated.
 func (s *Service) logRequestContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	if s.replicated() {
 		return context.WithTimeout(ctx, s.timeouts.LogRequest)
@@ -353,8 +363,8 @@ func (s *Service) logRequestContext(ctx context.Context) (context.Context, conte
 	return context.WithCancel(ctx)
 }
 
-// retryDelay returns the delay after the n-th attempt. With a replicated log it stays short, because a take-over may
-// depend on the retry.
+// retryDelay returns the delay after the n-th failed attempt to deliver a request or to store acknowledgements. If the
+// control streams are replicated, the delay stays short, because a take-over may depend on the retry.
 func (s *Service) retryDelay(n int) time.Duration {
 	if s.replicated() {
 		n = min(n, 2)

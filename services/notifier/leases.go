@@ -57,8 +57,9 @@ func NewLeases(silence time.Duration, now time.Time) *Leases {
 // expiryTimeout is how long a lease must go without a renewal. It is never shorter than the lease can be valid.
 func (l *Leases) expiryTimeout() time.Duration { return l.FailureTimeout.Scale(events.LeaseWait) }
 
-// track returns the status of an instance's lease, and creates it for a new incarnation. If the instance is not alive
-// or has no lease, it drops the status and returns nil.
+// track returns what this notifier has observed of the lease of the service instance k. If the service was restarted,
+// and so has a new incarnation, the observation starts again at now. If the instance is not alive or has no lease,
+// track forgets it and returns nil.
 func (l *Leases) track(s *State, k Key, now time.Time) *leaseStatus {
 	i := s.Instances[k]
 	if !i.Alive || i.Lease == 0 {
@@ -71,13 +72,14 @@ func (l *Leases) track(s *State, k Key, now time.Time) *leaseStatus {
 	return l.statuses[k]
 }
 
-// RecordHeartbeat records the lease state in a heartbeat.
+// RecordHeartbeat records what a service's heartbeat reports about the renewals of its lease. A newly stored renewal
+// also shows that the control streams accept writes.
 func (l *Leases) RecordHeartbeat(s *State, h *events.Heartbeat, now time.Time) {
 	t := l.track(s, Key{h.Node, h.Service}, now)
 	if t == nil || t.incarnation != h.Incarnation || h.Lease == nil {
 		return
 	}
-	if h.Lease.Alone {
+	if h.Lease.Alone { // no other server runs, so the holder extends its lease without storing renewals
 		t.graceStart = now
 	}
 	renewalStored := t.reported.Stored != 0 && h.Lease.Stored > t.reported.Stored // the first report shows no progress
@@ -90,7 +92,9 @@ func (l *Leases) RecordHeartbeat(s *State, h *events.Heartbeat, now time.Time) {
 	t.reported.Attempt = max(t.reported.Attempt, h.Lease.Attempt)
 }
 
-// recordRenewal records evidence that the log stores renewals. After an outage it restarts the grace periods.
+// recordRenewal notes that some lease's renewal was stored at now, which shows that the control streams accept writes.
+// If no renewal was stored for a long time before, the streams had an outage. Every lease then gets a new grace period,
+// in which it is not revoked.
 func (l *Leases) recordRenewal(now time.Time) {
 	if now.Sub(l.lastStored) > l.FailureTimeout.Scale(outageTimeout) {
 		l.RestartGrace(now) // after a partition, the nodes do not all reconnect at once
@@ -108,8 +112,10 @@ func (l *Leases) RestartGrace(now time.Time) {
 	}
 }
 
-// Suspects returns the instances whose renewals are overdue, so that their lease records must be checked. The caller
-// runs it many times a second. A longer gap means that this process was paused, and restarts the grace periods.
+// Suspects returns the service instances that are overdue with renewing their leases, so that the caller must check
+// their stored lease records. The caller calls it many times a second. So a long gap between two calls means that this
+// process was paused and may have missed heartbeats. Every lease then gets a new grace period, in which it is not
+// revoked.
 func (l *Leases) Suspects(s *State, now time.Time) []Key {
 	if now.Sub(l.last) > overdueTimeout {
 		l.RestartGrace(now)
@@ -125,15 +131,17 @@ func (l *Leases) Suspects(s *State, now time.Time) []Key {
 	return suspects
 }
 
-// ObserveRecord updates a lease's status from its stored record, and returns the revocation that should replace exactly
-// that record, or nil.
+// ObserveRecord takes note of the stored lease record of the service instance k, which the caller has just read. If the
+// lease should be revoked, it returns the revocation, which the caller must store only on condition that the record is
+// unchanged. It returns nil if the lease may still be valid, or has ended already.
 func (l *Leases) ObserveRecord(k Key, record lease.Record, now time.Time) *events.LeaseEnded {
 	t := l.statuses[k]
 	if t == nil {
 		return nil
 	}
-	// A recreated POSITIONS restarts its sequences at one, so they prove nothing. The lease has also ended if another
-	// incarnation keeps renewing it while this one has been silent for the long silence, since no read is that stale.
+	// Normally the record's sequence shows that a later run (incarnation) of the service has taken the lease. But if the
+	// stream POSITIONS was recreated, its sequences start again at one. So the lease also counts as ended if another
+	// incarnation keeps renewing it while the tracked one has been silent for l.silence. No read is that stale.
 	renewedByOther := record.Incarnation != t.incarnation && record.Incarnation == t.record.Incarnation && record.Attempt > t.record.Attempt
 	if renewedByOther && now.Sub(t.lastSeen) > l.silence {
 		t.ended = true
@@ -152,7 +160,9 @@ func (l *Leases) ObserveRecord(k Key, record lease.Record, now time.Time) *event
 	return &events.LeaseEnded{Node: k.Node, Service: k.Service, Incarnation: t.incarnation, At: events.InstantOf(now)}
 }
 
-// isRevocable reports whether the record's term has expired through the fault of the lease's holder, not of the log.
+// isRevocable reports whether a lease may be revoked. Its term, the time for which one renewal is valid, must have
+// expired. And that must be the fault of the holder, not of the control streams (the log), which store no renewal while
+// they have no quorum.
 func (l *Leases) isRevocable(t *leaseStatus, now time.Time) bool {
 	term := l.expiryTimeout()
 	silence := now.Sub(t.lastSeen)
@@ -166,7 +176,8 @@ func (l *Leases) isRevocable(t *leaseStatus, now time.Time) bool {
 	case t.reported.Stored == 0 && silence < l.silence:
 		return false // no heartbeat yet: when a whole site starts, each node should get its directories back
 	case now.Sub(l.lastStored) > overdueTimeout:
-		// The log may have no quorum, and would store the revocation just when the live nodes return.
+		// No renewal of any holder was stored lately, so the log may have no quorum. It would then store a revocation just
+		// when the live nodes return. So the lease is revoked only after a long silence, and if all holders are silent.
 		return silence > l.silence && now.Sub(t.since) >= term && l.allSilent(now)
 	case silence >= term && reportedRecord:
 		return true // the term began before the last heartbeat, so it has expired even if there was an election
@@ -175,7 +186,8 @@ func (l *Leases) isRevocable(t *leaseStatus, now time.Time) bool {
 	return l.lastStored.Sub(l.steadySince) >= term && l.lastStored.Sub(t.since) >= term
 }
 
-// allSilent reports whether no instance is left whose renewals could show that the log accepts writes.
+// allSilent reports whether no holder of a lease has sent a heartbeat within the time in which a lease expires. Then no
+// instance is left whose renewals could show that the control streams accept writes.
 func (l *Leases) allSilent(now time.Time) bool {
 	for _, t := range l.statuses {
 		if now.Sub(t.lastSeen) < l.expiryTimeout() {
@@ -194,8 +206,9 @@ func (l *Leases) HasEnded(k Key, incarnation string) bool {
 // leaseTick is how often leases are evaluated. Only overdue ones are read from the log.
 const leaseTick = 100 * time.Millisecond
 
-// watchLeases revokes expired leases until ctx ends. It never blocks on the log, because a late tick is taken to mean
-// that the process was paused.
+// watchLeases revokes expired leases until ctx ends. It starts once some instance has a lease. Lease records are read
+// in separate goroutines, because the loop must never wait for a stream: a late tick would be taken to mean that this
+// process was paused.
 func (s *Service) watchLeases(ctx context.Context, heartbeats *nats.Subscription) {
 	if !wait.Receive(ctx, s.leased) {
 		return
@@ -249,8 +262,8 @@ func (s *Service) checkLease(ctx context.Context, k Key, heartbeats *nats.Subscr
 	}
 }
 
-// observeRecord checks for reconnects, calls [Leases.ObserveRecord], and wakes watchLiveness if the lease has ended. It
-// returns the revocation to store, or nil.
+// observeRecord passes the stored lease record of the service instance k to [Leases.ObserveRecord], and returns the
+// revocation to store, or nil. If the lease has ended, it wakes watchLiveness, which records the instance as removed.
 func (s *Service) observeRecord(k Key, record lease.Record, now time.Time) *events.LeaseEnded {
 	s.mu.Lock()
 	defer s.mu.Unlock()

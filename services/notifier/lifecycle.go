@@ -35,8 +35,10 @@ func NewEventDeriver() *EventDeriver {
 	}
 }
 
-// Derive applies the fact at a sequence of a stream, and returns its events with their causes. A snapshot has events
-// only for the facts from its beginning on: policy completes it after those of the earlier ones are published.
+// Derive applies the fact at the sequence seq of a stream, and returns the lifecycle events that follow from it. Each
+// event names that fact as its cause. If the fact is a snapshot, the deriver starts again from the facts in the
+// snapshot. Facts from before the snapshot began then yield no events, because policy completes a snapshot only after
+// their events have been published.
 func (d *EventDeriver) Derive(stream string, seq uint64, fact events.Fact) (all []events.LifecycleNoted) {
 	from := seq
 	if snapshot, ok := fact.(*events.StreamSnapshot); ok {
@@ -155,8 +157,9 @@ func (d *EventDeriver) directoryEvent(
 	return events.LifecycleNoted{Directory: id, Pool: pool, Path: d.names[id].Path, What: what, Detail: detail, At: at}
 }
 
-// onAcquireAck returns the events for an acknowledged acquire. There are none for a refused acquire, or for a
-// standby's seat, which subscribers would mistake for a move of the directory.
+// onAcquireAck returns the lifecycle events for a node's reply to an acquire request: the directory was assigned, and
+// perhaps promoted. A refusal has no events. Nor has the acquire of a standby's seat, because subscribers would mistake
+// its event for a move of the directory. A reply that matches no pending request is reported as rejected.
 func (d *EventDeriver) onAcquireAck(f *events.AcquireAcknowledged) []events.LifecycleNoted {
 	r, requested := d.requests[f.Operation].(*events.AcquireRequested)
 	if !requested || r.Assignment != f.Assignment {
@@ -235,7 +238,8 @@ type rejections struct {
 	answered []string // operations, oldest first
 }
 
-// recordAccepted ends a row of rejections, and remembers that an operation was answered.
+// recordAccepted notes that the acknowledgement of an operation was accepted. That resets the count of consecutive
+// rejected acknowledgements. The operation is remembered, so that a later duplicate can be recognized.
 func (r *rejections) recordAccepted(operation string) {
 	r.count = 0
 	r.answered = append(r.answered, operation)
@@ -244,7 +248,9 @@ func (r *rejections) recordAccepted(operation string) {
 	}
 }
 
-// reject counts an acknowledgement that matches no pending request, and returns its event, subject to rejectedMax.
+// reject counts an acknowledgement that matches no pending request, and returns an event that says why it was rejected.
+// After rejectedMax consecutive rejections, only each count that is a power of two gets an event, so that a flood of
+// acknowledgements does not become a flood of events.
 func (d *EventDeriver) reject(a events.Assignment, at events.Instant) []events.LifecycleNoted {
 	d.rejected.count++
 	inARow := d.rejected.count

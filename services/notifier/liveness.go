@@ -47,8 +47,9 @@ func NewDetector(silence time.Duration, now time.Time) *Detector {
 	return &Detector{Leases: NewLeases(silence, now), silence: silence, heartbeats: map[Key]lastHeartbeat{}, last: now}
 }
 
-// RecordHeartbeat records a heartbeat, unless the log shows its incarnation as gone. The agent of such an incarnation
-// finds its removal in the log, and starts a new incarnation.
+// RecordHeartbeat records a heartbeat of a node's service. It ignores a heartbeat from an incarnation (one run of the
+// service) that the stream INSTANCES shows as gone. The sender will find its own removal in that stream, and start a
+// new incarnation.
 func (d *Detector) RecordHeartbeat(s *State, h *events.Heartbeat, now time.Time) {
 	k := Key{h.Node, h.Service}
 	_, tracked := d.heartbeats[k]
@@ -73,8 +74,10 @@ func (d *Detector) RestartGrace(now time.Time) {
 	d.last = now
 }
 
-// Decide returns the facts about instances that the log lacks, in a fixed order. If the clock has jumped because this
-// process was paused, it first restarts all grace periods.
+// Decide compares the received heartbeats with s, the recorded state of the service instances. It returns the facts
+// that the stream INSTANCES lacks, such as that an instance has joined or gone silent, in a fixed order. A long gap
+// since the last call means that this process was paused and may have missed heartbeats, so every instance's silence is
+// then counted from now.
 func (d *Detector) Decide(s *State, now time.Time) []events.Fact {
 	if now.Sub(d.last) > d.silence/2 {
 		d.RestartGrace(now)
@@ -107,7 +110,10 @@ func (d *Detector) keys() []Key {
 	})
 }
 
-// decideInstance returns the fact that brings the log in line with an instance's latest heartbeat, or nil.
+// decideInstance compares the latest heartbeat of the service instance k with the instance's record in the stream
+// INSTANCES. It returns the fact that brings the record up to date, by adding or removing an incarnation (one run of
+// the service), or nil if none is needed. An incarnation that has a lease is not removed for silence alone: its lease
+// must have ended.
 func (d *Detector) decideInstance(s *State, k Key, now time.Time) events.Fact {
 	latest := d.heartbeats[k]
 	known := s.Instances[k]
@@ -123,7 +129,8 @@ func (d *Detector) decideInstance(s *State, k Key, now time.Time) events.Fact {
 	case known.Alive && known.Incarnation == latest.incarnation && latest.leaving:
 		return removed(known.Incarnation, reasonLeft)
 	case leaseDecides && (silent || latest.leaving || latest.lease <= known.Lease):
-		// Only an incarnation that took the lease later proves by itself that this one has ended.
+		// Only a live incarnation that took the lease later would prove that the recorded incarnation has ended. The
+		// heartbeat is not from such an incarnation, so the lease itself must be known to have ended.
 		if d.Leases.HasEnded(k, known.Incarnation) {
 			return removed(known.Incarnation, reasonSilent)
 		}
@@ -189,7 +196,9 @@ func isValidHeartbeat(h *events.Heartbeat) bool {
 	return events.CheckName(h.Node) == nil && events.CheckName(h.Service) == nil && events.CheckName(h.Incarnation) == nil
 }
 
-// publishLiveness publishes the detector's findings that the log lacks.
+// publishLiveness records in the stream INSTANCES the service instances that have joined, left or gone silent, as far
+// as the stream does not show that yet. While this notifier is disconnected it can receive no heartbeats, so that time
+// does not count as silence.
 func (s *Service) publishLiveness(ctx context.Context) error {
 	s.mu.Lock()
 	if !s.bus.Conn().IsConnected() {

@@ -154,7 +154,9 @@ func (s *Service) Run(ctx context.Context) error {
 	return nil
 }
 
-// evolve applies a fact to the state, and wakes the goroutines that wait for it. It runs under the lock.
+// evolve applies a fact of INSTANCES or NOTIFICATIONS to the state, and wakes the goroutine that must act on it: to
+// deliver a new request, to finish a delivery that is now acknowledged, or to start watching leases. It runs under the
+// lock.
 func (s *Service) evolve(seq uint64, fact events.Fact) {
 	s.state.Evolve(seq, fact)
 	if requested, _ := requestOf(fact); requested != (events.Assignment{}) {
@@ -175,7 +177,10 @@ func (s *Service) evolve(seq uint64, fact events.Fact) {
 	}
 }
 
-// onRestored makes up for the facts that a snapshot may have replaced before this notifier read them.
+// onRestored is called when a snapshot of a control stream has replaced the state. The snapshot may stand for facts
+// that this notifier never read one by one, so onRestored does what [Service.evolve] would have done for them. It has
+// all waiting requests delivered, finishes the deliveries that are acknowledged by now, and starts the watching of
+// leases if there are any.
 func (s *Service) onRestored() {
 	for seat := range s.state.Waiting {
 		s.fresh[seat] = true
@@ -193,7 +198,8 @@ func (s *Service) onRestored() {
 	}
 }
 
-// serve tracks liveness and delivers requests, once the state has caught up with the log.
+// serve waits until the control streams have been read to their ends. Until ctx ends, it then tracks which service
+// instances are alive, revokes expired leases, delivers policy's requests to the nodes, and stores their replies.
 func (s *Service) serve(ctx context.Context) error {
 	if err := s.fold.Known(ctx); err != nil {
 		return err
@@ -255,7 +261,7 @@ type Report struct {
 	Waiting   []events.Assignment `json:"waiting"`   // not acknowledged, by seat, oldest first
 }
 
-// Report returns the service's current state.
+// Report returns the service instances that are alive, and the requests that no node has acknowledged yet.
 func (s *Service) Report() Report {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -49,7 +49,8 @@ func newEventPublisher(b *bus.Bus) *eventPublisher {
 // publisherRestartDelay is the delay before a failed publisher is replaced.
 const publisherRestartDelay = 250 * time.Millisecond
 
-// publishEvents publishes lifecycle events until ctx ends. After any error, a new publisher starts from the log.
+// publishEvents derives lifecycle events from the control streams and publishes them, until ctx ends. After any error
+// it starts a new publisher, which reads from the streams how far publishing has come.
 func publishEvents(ctx context.Context, b *bus.Bus, log *slog.Logger) {
 	for {
 		err := newEventPublisher(b).run(ctx)
@@ -84,8 +85,9 @@ func (p *eventPublisher) run(ctx context.Context) error {
 	return errors.Join(err, p.saveProgress(saveCtx))
 }
 
-// loadProgress reads the saved progress from DELIVERIES, and returns the sequence from which LIFECYCLE must be read to
-// find the events published since.
+// loadProgress reads from the stream DELIVERIES up to which fact of each source stream the lifecycle events have been
+// published. That progress is saved only now and then, so it may be outdated. loadProgress therefore returns the
+// sequence from which LIFECYCLE must be read to find the events that were published later.
 func (p *eventPublisher) loadProgress(ctx context.Context) (from uint64, err error) {
 	derived := map[string]events.TurnDerived{}
 	err = p.bus.Newest(ctx, events.StreamDeliveries, events.DerivedSubject, func(fact events.Fact) {
@@ -121,7 +123,9 @@ func (p *eventPublisher) isPublished(cause events.Cause) bool {
 	return !isAfter(cause, p.published[cause.Stream])
 }
 
-// isAfter reports whether a cause comes after another one of its stream. The other may be zero, if nothing is published yet.
+// isAfter reports whether the cause c comes after the cause than, in the same source stream. A cause identifies a
+// lifecycle event by the sequence of the fact that it is derived from, and by its number among that fact's events. The
+// zero cause stands for "nothing published yet", and precedes every other cause.
 func isAfter(c, than events.Cause) bool {
 	if c.Sequence != than.Sequence {
 		return c.Sequence > than.Sequence
@@ -129,7 +133,8 @@ func isAfter(c, than events.Cause) bool {
 	return c.Part > than.Part || than.Stream == ""
 }
 
-// derive catches up with LIFECYCLE, and then publishes the events of a stream until ctx ends.
+// derive publishes the lifecycle events that follow from the facts of one source stream, until ctx ends. It first reads
+// LIFECYCLE to its end, to know which events are published already.
 func (p *eventPublisher) derive(ctx context.Context, stream string) error {
 	if err := p.fold.CatchUp(ctx, events.StreamLifecycle); err != nil {
 		return err
@@ -145,8 +150,9 @@ func (p *eventPublisher) derive(ctx context.Context, stream string) error {
 	})
 }
 
-// publish returns once an event is in LIFECYCLE, and appends it if necessary. An append in flight gets a short grace
-// period after ctx ends. Otherwise the event could be stored, but be missing from the final saved progress.
+// publish appends an event to the stream LIFECYCLE, unless some notifier has published it already. When ctx ends, an
+// append in flight gets a short time to finish. If it were cancelled at once, the event might be stored without this
+// publisher knowing, and so be missing from the progress that the publisher saves when it stops.
 func (p *eventPublisher) publish(ctx context.Context, event events.LifecycleNoted) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -172,7 +178,10 @@ func (p *eventPublisher) publish(ctx context.Context, event events.LifecycleNote
 // reads LIFECYCLE from the oldest progress on.
 const refreshAfter = 1000
 
-// onPublished records this publisher's progress for the next save.
+// onPublished notes that this publisher has appended an event to LIFECYCLE at the sequence seq, so that the next save
+// of its progress includes the event. Every refreshAfter events, it also moves the progress of all other source streams
+// up to seq. A starting publisher reads LIFECYCLE from the oldest progress on, so a source stream without events would
+// otherwise make it read ever more.
 func (p *eventPublisher) onPublished(seq uint64, fact events.Fact) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -203,7 +212,8 @@ func (p *eventPublisher) saveLoop(ctx context.Context) error {
 	return nil
 }
 
-// saveProgress saves the unsaved progress. After an error, the next call saves the rest.
+// saveProgress stores in DELIVERIES how far the events of each source stream have been published, for the streams where
+// that has changed. After an error, the next call saves the rest.
 func (p *eventPublisher) saveProgress(ctx context.Context) error {
 	p.mu.Lock()
 	unsaved := maps.Clone(p.unsaved)

@@ -72,7 +72,8 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 	}
 }
 
-// restore replaces the half of the state that belongs to a snapshot's stream.
+// restore rebuilds a part of the state from a snapshot of a stream: the instances from a snapshot of INSTANCES, or the
+// waiting requests from a snapshot of NOTIFICATIONS.
 func (s *State) restore(snapshot *events.StreamSnapshot) {
 	empty := NewState()
 	if snapshot.Stream == events.StreamInstances {
@@ -85,6 +86,8 @@ func (s *State) restore(snapshot *events.StreamSnapshot) {
 	}
 }
 
+// applyAdded records that an incarnation (one run) of a node's service is alive. If another incarnation of that service
+// was alive, it has been replaced and can never return.
 func (s *State) applyAdded(f *events.InstanceAdded) {
 	k := Key{f.Node, f.Service}
 	i := s.Instances[k]
@@ -103,6 +106,8 @@ func (s *State) applyAdded(f *events.InstanceAdded) {
 	s.Instances[k] = i
 }
 
+// applyRemoved records that an incarnation (one run) of a node's service has left or gone silent. It ignores a fact
+// about any incarnation other than the live one.
 func (s *State) applyRemoved(f *events.InstanceRemoved) {
 	k := Key{f.Node, f.Service}
 	i, known := s.Instances[k]
@@ -127,6 +132,7 @@ func (i *Instance) addFormer(incarnation string) {
 // isFormer reports whether an incarnation is a former one, which cannot return.
 func (i Instance) isFormer(incarnation string) bool { return slices.Contains(i.Former, incarnation) }
 
+// applyRequest queues an acquire or release request for its seat, unless the same operation is queued already.
 func (s *State) applyRequest(r Request) {
 	seat := r.Assignment.Seat()
 	for _, w := range s.Waiting[seat] {
@@ -137,6 +143,8 @@ func (s *State) applyRequest(r Request) {
 	s.Waiting[seat] = append(s.Waiting[seat], r)
 }
 
+// applyAck removes the acknowledged request from its seat's queue. It does nothing unless a queued request has exactly
+// the assignment a.
 func (s *State) applyAck(a events.Assignment) {
 	waiting := s.Waiting[a.Seat()]
 	for i, w := range waiting {

@@ -28,8 +28,9 @@ func (s *series) add(v float64) {
 	s.n = min(s.n+1, samplesMax)
 }
 
-// advance adds a value that was measured the given number of intervals after the last sample, and fills the gap by
-// repeating that sample. Within the same interval it adds nothing.
+// advance records the measurement v. intervals is how many sample intervals have passed since the last sample. Each
+// skipped interval is filled with a repeat of that last sample. If intervals is zero, v only becomes the latest value,
+// and no sample is added.
 func (s *series) advance(intervals int, v float64) {
 	s.latest = float32(v)
 	if intervals >= samplesMax { // all samples are too old
@@ -67,8 +68,8 @@ type Chart struct {
 	Caption string // the same, shorter
 }
 
-// chart draws a series, scaled to its maximum or to floor seconds, whichever is greater. It returns nil for fewer than
-// drawnMin samples.
+// chart draws the lag samples of a directory as a small SVG chart. The top of the chart is the highest sample or floor
+// seconds, whichever is greater. It returns nil for fewer than drawnMin samples.
 func (s *series) chart(floor float64) *Chart {
 	values := s.values()
 	if len(values) < drawnMin {

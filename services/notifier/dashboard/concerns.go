@@ -15,7 +15,7 @@ import (
 // concernsMax is how many concerns a page lists, unless more than that many conditions hold.
 const concernsMax = 12
 
-// partsMax is the same for the warnings that one cause explains.
+// partsMax is how many of the warnings that one cause explains are listed, unless they have more conditions than that.
 const partsMax = 3
 
 // Concern is one thing that needs attention.
@@ -33,7 +33,8 @@ type Concern struct {
 // Remedy is advice, a command, or advice that ends with a command.
 type Remedy struct{ Text, Command string }
 
-// showRemedy moves a command's comments before it, where they are easier to read.
+// showRemedy splits the remedy of a warning into explanatory text and a command to copy, for a page. Explanations go
+// into the text before the command, where they are easier to read than as comments after it.
 func (s *State) showRemedy(r hints.Remedy) Remedy {
 	switch {
 	case r.Host() != "":
@@ -61,7 +62,8 @@ func (c *concern) has(name condition.Name) bool {
 // onsets has the time at which a poll first found each warning, by subject and condition.
 type onsets map[string]map[condition.Name]time.Time
 
-// next returns the onsets of the warnings of a poll.
+// next returns when each warning of a new poll was first seen. A warning that the previous poll, o, also had keeps its
+// time. A new warning gets the time at.
 func (o onsets) next(warnings []overview.Warning, at time.Time) onsets {
 	next := make(onsets, len(warnings))
 	for _, w := range warnings {
@@ -73,7 +75,8 @@ func (o onsets) next(warnings []overview.Warning, at time.Time) onsets {
 	return next
 }
 
-// of returns the onset of a warning or, if the site does not have it, the earliest about its subject.
+// of returns when a poll first found a warning. If the site's warnings do not include this one, it returns the earliest
+// time of any warning about the same subject, or the zero time if there is none.
 func (o onsets) of(w overview.Warning) time.Time {
 	ofSubject := o[w.What]
 	if since, known := ofSubject[w.Condition]; known || len(ofSubject) == 0 {
@@ -82,7 +85,8 @@ func (o onsets) of(w overview.Warning) time.Time {
 	return slices.MinFunc(slices.Collect(maps.Values(ofSubject)), time.Time.Compare)
 }
 
-// concernOf returns a cause, with the time of its earliest warning.
+// concernOf turns a cause, which explains one or more warnings, into an entry of the page's list of things that need
+// attention. The entry has the first few of those warnings, and the time at which the earliest of them was first seen.
 func (o onsets) concernOf(cause overview.Cause) concern {
 	c := concern{Warning: overview.Warn(cause.Condition, overview.Named(cause.What), cause.Message, hints.Advice{cause.Remedy})}
 	c.Rank = cause.Rank
@@ -101,7 +105,8 @@ func (o onsets) concernOf(cause overview.Cause) concern {
 	return c
 }
 
-// someOfEach returns the first concerns up to a limit, but at least one of each condition.
+// someOfEach shortens a list of concerns (things that need attention) to limit entries, in their order. It keeps at
+// least one concern for each condition that occurs, even if that exceeds the limit.
 func someOfEach(all []concern, limit int) (some []concern) {
 	unlisted := map[condition.Name]bool{}
 	for i := range all {
@@ -117,9 +122,10 @@ func someOfEach(all []concern, limit int) (some []concern) {
 	return some
 }
 
-// concernsAbout returns the concerns on a directory's page. It assesses the site as if it had only that directory, so that
-// a warning that several directories share names this one, and its commands affect no other. Of the site's general
-// warnings it keeps those that endanger the directory.
+// concernsAbout returns the things that need attention on the page of one directory. It computes the warnings as if the
+// site had only that directory. So a warning that several directories share names this directory, and its commands
+// affect no other. A general warning, which the site would have without any directory, is included only if it is
+// critical and about the directory's node, NATS or a site.
 func (s *State) concernsAbout(r *row) []concern {
 	// The general warnings are those that the site has without any directory.
 	survey := s.last.Survey
@@ -143,7 +149,8 @@ func (s *State) concernsAbout(r *row) []concern {
 	return lists.Map(warnings, func(w overview.Warning) concern { return concern{Warning: w, since: s.onsets.of(w)} })
 }
 
-// fillConcerns lists the worst concerns, and at least one of each condition. While polls fail, that comes first.
+// fillConcerns fills in a page's list of things that need attention: the worst of all, and at least one for each
+// condition. While the polls of the site fail, that failure heads the list.
 func (s *State) fillConcerns(f *Frame, all []concern, now time.Time) {
 	if s.blind() {
 		all = append([]concern{{Warning: overview.Unassessed(s.failure), since: s.failed}}, all...)
@@ -154,7 +161,8 @@ func (s *State) fillConcerns(f *Frame, all []concern, now time.Time) {
 	f.MoreConcerns = len(all) - len(f.Concerns)
 }
 
-// showConcern prepares a concern for a page. With linked, it links to the page of the concern's directory.
+// showConcern formats a thing that needs attention for a page, with its remedies. The warnings that it explains are
+// listed under it if they add anything. If linked is set, it links to the page of the directory concerned.
 func (s *State) showConcern(c concern, linked bool, now time.Time) Concern {
 	shown := Concern{
 		Level: levelOf(c.Rank), Condition: c.Condition, What: c.What, Message: s.withSite(c.Message), Since: timestamp(c.since, now),
@@ -189,9 +197,10 @@ func levelOf(r condition.Rank) Level {
 	}
 }
 
-// withSite makes the commands in a text address their sites. If the site requires keys, an address is not enough, and the
-// page does not know its reader's key. Such a command then gets --only-at: it uses the reader's own context, and every
-// other site refuses it.
+// withSite adds flags to the tidemark commands in a text, so that a command copied from the page runs at the right
+// site. Normally the flag gives the site's address. If the site requires keys, an address is not enough, and the page
+// does not know its reader's key. The command then gets --only-at instead. It connects as the reader has configured,
+// and any site but the named one refuses it.
 func (s *State) withSite(text string) string {
 	switch {
 	case s.last == nil:

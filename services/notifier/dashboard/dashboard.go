@@ -150,8 +150,9 @@ func pollCost(took time.Duration, directories int) time.Duration {
 	return min(took, pollBaseCost+time.Duration(directories)*directoryCost)
 }
 
-// pollDelay returns the delay after a poll of the given duration. A duration above pollTimeout means that this process
-// was paused, and is capped.
+// pollDelay returns how long to wait after a poll of the site that lasted took. The delay is a multiple of took, so
+// that polling costs the site only a small share of its time. It is much shorter if watched is set, which means that a
+// browser shows a page. A duration above pollTimeout means that this process was paused, and is capped.
 func pollDelay(took time.Duration, watched bool) time.Duration {
 	factor := time.Duration(unwatchedFactor)
 	if watched {
@@ -161,8 +162,8 @@ func pollDelay(took time.Duration, watched bool) time.Duration {
 	return min(max(pollInterval, delay), pollIntervalMax)
 }
 
-// awaitNextPoll waits until the next poll is due. A page load shortens the wait, and so does a lifecycle event at a
-// small site.
+// awaitNextPoll waits until the next poll of the site is due. took is how much time the last poll cost the site. A page
+// load shortens the wait. So does a lifecycle event, if the site is small enough for polls to be cheap.
 func (s *Service) awaitNextPoll(ctx context.Context, took time.Duration) {
 	ended := time.Now()
 	watched := len(s.streams) > 0
@@ -215,7 +216,8 @@ func (s *Service) poll(ctx context.Context) (directories int) {
 	return directories
 }
 
-// usageLoop measures the site's space when that is due, after a poll that has succeeded.
+// usageLoop periodically measures how much disk space the site uses, until ctx ends. It measures more often while pages
+// are being shown, and not at all while the polls of the site fail.
 func (s *Service) usageLoop(ctx context.Context) {
 	var ended time.Time
 	var took time.Duration
@@ -251,7 +253,8 @@ func usageDelay(took time.Duration, watched bool) time.Duration {
 	return min(max(usageInterval, usageFactor*took), pollIntervalMax)
 }
 
-// detailsLoop fetches the details that pages have asked for.
+// detailsLoop fetches the images, snapshots and other details of the directories whose pages are being shown, until ctx
+// ends. It pauses after each fetch, to bound the load on the directories' hosts.
 func (s *Service) detailsLoop(ctx context.Context) {
 	for {
 		select {
@@ -264,7 +267,8 @@ func (s *Service) detailsLoop(ctx context.Context) {
 	}
 }
 
-// fetch fetches a directory's details, stores them, and returns how long that took.
+// fetch asks a directory's host for the details on the directory's page, such as its images and snapshots. It caches
+// the result or the failure, and returns how long the requests took.
 func (s *Service) fetch(ctx context.Context, request detailsRequest) time.Duration {
 	start := time.Now()
 	failure := ""

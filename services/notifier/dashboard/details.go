@@ -52,7 +52,9 @@ type details struct {
 	marks     part[api.NamedPoint]
 }
 
-// fetchDetails queries a directory's host, and stops at the first failure. What it has not fetched stays as in known.
+// fetchDetails asks a directory's host for the images, snapshots, gateways, ended jobs and history that the directory's
+// page shows. It stops at the first failure. Whatever it has not fetched keeps its earlier value from d.known, even if
+// an error is returned.
 func fetchDetails(ctx context.Context, nc *nats.Conn, d detailsRequest) (details, error) {
 	out := d.known
 	if !d.primary { // known may be from a time when the directory was primary
@@ -98,7 +100,8 @@ func fetchDetails(ctx context.Context, nc *nats.Conn, d detailsRequest) (details
 	return out, err
 }
 
-// setGateways stores the gateways in the worst states. It also records, for each shown image, all gateways that have it open.
+// setGateways stores as many of a directory's gateways as its page shows, those in the worst states first. For each
+// image that the page shows, it also records all gateways that have the image open.
 func (d *details) setGateways(all []api.KnownClient) {
 	slices.SortStableFunc(all, func(a, b api.KnownClient) int {
 		return clientLevel(b.State).severity() - clientLevel(a.State).severity()
@@ -118,7 +121,8 @@ func (d *details) setGateways(all []api.KnownClient) {
 	d.gateways = partOf(all, gatewaysShown)
 }
 
-// fetchOptional sends a request that a host of an earlier release may not serve, and passes a reply to take.
+// fetchOptional sends a request to a directory's host, and calls take with the reply. A host of an earlier release may
+// not serve the request. So if nothing responds, that is no error, and take is not called.
 func fetchOptional[Body, Reply any](
 	ctx context.Context, nc *nats.Conn, id events.DirectoryID, verb api.HostRequest[Body, Reply], request Body, take func(Reply),
 ) error {
@@ -172,7 +176,9 @@ type cachedDetails struct {
 // detailsCache has the details of the directories that were last looked at. At most detailsMax fetches are pending.
 type detailsCache map[events.DirectoryID]*cachedDetails
 
-// use records that a page shows a directory. It reports whether the caller must have its details fetched.
+// use records that a page shows a directory, and reports whether the directory's details are due to be fetched. If so,
+// it marks the fetch as pending, and the caller must start it. The result is false if the details are recent or already
+// being fetched, or if the cache is full of pending fetches.
 func (c detailsCache) use(id events.DirectoryID, now time.Time) bool {
 	if c[id] == nil {
 		if len(c) >= detailsMax && !c.evict() {
@@ -201,7 +207,8 @@ func (c detailsCache) evict() bool {
 	return oldest != ""
 }
 
-// store ends a pending fetch. failure is empty if it was complete.
+// store caches the result of a pending fetch of a directory's details, and sets when the next fetch may begin. failure
+// says why the fetch was incomplete, and is empty if it succeeded. took is the fetch's duration.
 func (c detailsCache) store(id events.DirectoryID, d details, failure string, now time.Time, took time.Duration) {
 	e := c[id]
 	e.details = d

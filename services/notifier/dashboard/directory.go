@@ -70,6 +70,9 @@ func (s *State) DirectoryPage(name string, now time.Time) DirectoryPage {
 	return p
 }
 
+// directoryHeadline returns the summary at the top of a directory's page. concerns are the things about the directory
+// that need attention, the worst first. unmirrored is 1 if the directory has no current replica at another site, and
+// otherwise 0.
 func directoryHeadline(r *row, unmirrored int, concerns []concern) Headline {
 	place := "This site is its primary."
 	if r.Role != events.Master {
@@ -127,7 +130,7 @@ func directoryFigures(r *row, shown DirectoryRow, now time.Time) []Figure {
 	return slices.Concat(figures, scheduleFigures(r.Schedules, now), backupFigures(r.Backups))
 }
 
-// scheduleFigures give the age of each schedule's last snapshot.
+// scheduleFigures returns a key figure for each snapshot schedule of a directory: the age of its last snapshot.
 func scheduleFigures(all []api.Schedule, now time.Time) (figures []Figure) {
 	for _, s := range all {
 		if s.BackupOnly {
@@ -148,7 +151,8 @@ func scheduleFigures(all []api.Schedule, now time.Time) (figures []Figure) {
 	return figures
 }
 
-// backupFigures give the ages of the last good backups.
+// backupFigures returns the key figures for a directory's backups: the age of each last good backup and, for a
+// continuous backup, the age of the newest point in time that it can restore.
 func backupFigures(all []api.LastBackup) (figures []Figure) {
 	for _, b := range all {
 		f := Figure{Name: "Last backup to " + b.Repo, Value: none, More: "by command"}
@@ -172,6 +176,7 @@ func backupFigures(all []api.LastBackup) (figures []Figure) {
 	return figures
 }
 
+// momentFigure returns the key figure of a continuous backup: the age of the newest point in time that it can restore.
 func momentFigure(b api.LastBackup) Figure {
 	f := Figure{Name: "Continuous backup to " + b.Repo, Value: overview.MomentAgeText(*b.Continuous), More: "schedule " + b.Schedule}
 	if b.Continuous.Late {
@@ -181,7 +186,9 @@ func momentFigure(b api.LastBackup) Figure {
 	return f
 }
 
-// proofFigure says how much of a directory is proven, and how its last scrub has ended.
+// proofFigure returns the key figure "Proven" of a directory, with the result of its last scrub. The figure is the
+// percentage of the stored bytes whose checksums need no further confirmation by the other copies. s is nil if the host
+// has not reported that.
 func proofFigure(s *api.ScrubStatus, now time.Time) Figure {
 	if s == nil {
 		return Figure{Name: "Proven", Value: none}
@@ -203,7 +210,9 @@ func positionText(p events.Position) string {
 	return p.String()
 }
 
-// fillCopies lists the host's own copy, its primary or its replicas at other sites, and the site's standbys.
+// fillCopies fills the table of a directory's copies. At a replica, the primary at the other site comes first. Then
+// come the copy of this site's owner, the standbys at this site, and the replicas at other sites. shown is the
+// directory's row on the overview page.
 func (s *State) fillCopies(t *Table, r *row, shown DirectoryRow) {
 	ownName := Cell{Text: "node " + cmp.Or(r.Node, none), More: overview.RoleName(r.Role) + ", this site"}
 	ownState := Cell{Mark: s.current(ownLevel(r)), Text: shown.State}
@@ -255,7 +264,8 @@ func (s *State) fillCopies(t *Table, r *row, shown DirectoryRow) {
 	t.limit(total, s.command("mirror", "status", r.Directory))
 }
 
-// ownLevel returns the level of the host's own copy, whatever the state of the others.
+// ownLevel returns the severity to show for the copy of a directory's owner at this site, regardless of the state of
+// the other copies.
 func ownLevel(r *row) Level {
 	switch {
 	case r.Error != "", r.FullDisk != "", r.Outage != nil:
@@ -266,7 +276,9 @@ func ownLevel(r *row) Level {
 	return Notice
 }
 
-// replicaCells describes a site's best copy. copies are the clients of the journal, which have the positions.
+// replicaCells returns the table row of a directory's replica at another site: its name, state, position and lag. The
+// position is that of the most advanced copy at that site. copies are the followers of the directory's journal, named
+// SITE.NODE, and here is the name of this site.
 func (s *State) replicaCells(replica api.Replica, copies []overview.Copy, here string) []Cell {
 	name := Cell{Text: "site " + replica.Site, More: "replica"}
 	var position events.Position
@@ -325,7 +337,9 @@ func memberState(state api.MemberState) string {
 	}
 }
 
-// fillDetails fills in what the directory's host has told, and says so if that is missing or old.
+// fillDetails fills the tables of a directory's page whose content only the directory's host knows: gateways, images,
+// snapshots, ended jobs and history. It uses the cached replies of that host. If those are missing or old, the page
+// says so and why.
 func (s *State) fillDetails(p *DirectoryPage, r *row, now time.Time) {
 	d := cmp.Or(s.details[r.ID], &cachedDetails{})
 	why := d.failure
@@ -369,6 +383,7 @@ func (s *State) fillDetails(p *DirectoryPage, r *row, now time.Time) {
 	}
 }
 
+// fillClients fills the table of the gateways and programs that use a directory.
 func (s *State) fillClients(t *Table, clients part[api.KnownClient], r *row) {
 	for _, c := range clients.items {
 		c.State = r.clientState(c.ID, c.State)
@@ -381,6 +396,7 @@ func (s *State) fillClients(t *Table, clients part[api.KnownClient], r *row) {
 	t.limit(clients.total, s.command("client", "list", r.Directory))
 }
 
+// fillImages fills the table of images on a directory's page.
 func (s *State) fillImages(t *Table, d details, directory string) {
 	for _, i := range d.images.items {
 		name := text(i.Image)
@@ -419,6 +435,8 @@ func imageLevel(i api.Image) Level {
 	return Good
 }
 
+// fillSnapshots fills the table of snapshots on a directory's page. Snapshots of several images that were made together
+// share one row.
 func (s *State) fillSnapshots(t *Table, groups part[snapshotGroup], directory string, now time.Time) {
 	for _, g := range groups.items {
 		about := []string{g.Image}

@@ -29,7 +29,7 @@ type EventRow struct {
 	Others                         int // how many more directories had the same event at about that time
 }
 
-// ApplyEvent records a lifecycle event.
+// ApplyEvent adds a lifecycle event to the recent events that pages show, and drops the oldest beyond eventsMax.
 func (s *State) ApplyEvent(f events.LifecycleNoted) {
 	if c := f.Condition; c != nil { // drop the remedy, which is shown only while the condition holds
 		f.Detail = c.Message
@@ -46,14 +46,17 @@ type burst struct {
 	paths map[string]bool
 }
 
-// takes reports whether an earlier event belongs to the burst.
+// takes reports whether the earlier event f belongs to the burst, a group of like events that a page shows as one row.
+// It does if it is the same kind of event, shortly before, in another directory of the same pool.
 func (b *burst) takes(f *events.LifecycleNoted) bool {
 	sameKind := f.What == b.last.What && (f.Condition == nil || f.With == b.last.With)
 	closeInTime := b.last.At.Sub(f.At) <= burstSpan
 	return sameKind && f.Pool == b.last.Pool && closeInTime && !b.paths[f.Path]
 }
 
-// eventRows returns the newest events of a directory, or of the whole site if the name is empty.
+// eventRows returns the rows for the newest lifecycle events of a directory, or of the whole site if the name is empty.
+// If several directories of a pool had the same kind of event at about the same time, those events form a burst and
+// share one row.
 func (s *State) eventRows(directory string, now time.Time) (rows []EventRow) {
 	pool, path, _ := strings.Cut(directory, "/")
 	path = "/" + path
@@ -67,7 +70,7 @@ func (s *State) eventRows(directory string, now time.Time) (rows []EventRow) {
 			continue
 		}
 
-		// An event that joins a burst leaves in its row only what all its events have in common.
+		// The row of a burst shows a detail or a node only if all events of the burst agree on it.
 		if i := slices.IndexFunc(bursts, func(b burst) bool { return b.takes(&f) }); i >= 0 {
 			bursts[i].paths[f.Path] = true
 			rows[i].Others++
@@ -128,8 +131,9 @@ func eventRow(f events.LifecycleNoted, now time.Time) EventRow {
 	return r
 }
 
-// detailOf returns the party that an event concerns, and its detail. It has the role names that operators see: the
-// event itself uses master and slave, because programs read it too.
+// detailOf returns the text that a page shows next to a lifecycle event: the other party of the event, such as a site
+// or a service, and the event's detail. It leaves out repetitions, and an ID if there is a detail. It also replaces
+// master and slave, which the event uses because programs read it too, by the role names that operators see.
 func detailOf(f events.LifecycleNoted) string {
 	detail := f.Detail
 	for _, role := range []events.Role{events.Master, events.Slave} {
@@ -153,7 +157,8 @@ func detailOf(f events.LifecycleNoted) string {
 	return f.With + ", " + detail
 }
 
-// eventText names a kind of event. Most kinds read well as they are, which must also do for those of a later release.
+// eventText returns the words that a page shows for a kind of lifecycle event. A kind without a case of its own, which
+// may come from a later release, is shown as its name with spaces for underscores.
 func eventText(what events.Lifecycle) string {
 	switch what {
 	case events.Created, events.Removed, events.Opened, events.Closed, events.Assigned, events.Released:
@@ -209,7 +214,7 @@ func eventLevel(what events.Lifecycle) Level {
 	case events.Promoted, events.Demoted, events.JournalReset, events.LocalDropped, events.ResyncStarted, events.ResyncAsked,
 		events.JobReady, events.Recovering, events.TakenOver, events.ImageWasRemoved, events.ImageWasRestored, events.SnapshotWasRolledBack:
 		return Notice
-	case events.Assigned: // it ends a condition only rarely
+	case events.Assigned: // the default would show it as good news, but it only rarely ends a problem
 		return Plain
 	default:
 		if _, lasts := what.EndedBy(); lasts {

@@ -38,8 +38,8 @@ func periods() []period {
 	}
 }
 
-// choosePeriod returns the named period or, without a name, the shortest that shows all samples. If none fits, it returns
-// the longest.
+// choosePeriod returns the length of time that the graphs show: the period with the given name or, if the name is
+// empty, the shortest period that covers all recorded samples in day. If no period fits, it returns the longest.
 func choosePeriod(name string, day trend.Day, now time.Time) period {
 	all := periods()
 	for _, p := range all {
@@ -92,7 +92,8 @@ type plot struct {
 	began     int64 // the time before the first sample of all is no gap
 }
 
-// trends draws the graphs. Their headings have the values of the last poll, like the rest of the page.
+// trends returns the graphs of lag, writes and free space for the period that the query selects. The heading of each
+// graph has the current value.
 func (s *State) trends(q Query, now time.Time) (t Trends) {
 	p := plot{period: choosePeriod(q.Period, s.day, now), now: now, began: now.UnixMilli()}
 	p.from = now.Add(-p.length)
@@ -124,8 +125,8 @@ func (s *State) lagGraph(p plot) Graph {
 	return g
 }
 
-// writesGraph draws the rate of writes, and of what peers send if they send anything. Its heading has the rates of the
-// last sample, if that is recent.
+// writesGraph returns the graph of the bytes per second that are written at this site. If peers have sent anything in
+// the period, a second line shows that rate. The heading has the rates of the last sample, if that sample is recent.
 func (s *State) writesGraph(p plot) Graph {
 	f := Figure{Name: "Writes", Value: none}
 	if n := len(s.day); n > 0 && p.now.Sub(time.UnixMilli(s.day[n-1].To)) <= trend.PauseMax {
@@ -153,7 +154,8 @@ func (s *State) spaceGraph(p plot) Graph {
 	return p.draw(freeSpace(s.last.Reports.Disks), bytesAxis(low, high, ""), trend.Free)
 }
 
-// extremes returns the least and the greatest known value, or zeroes.
+// extremes returns the least and the greatest value that the given series have in the plotted samples, or zeroes if
+// they have no known value.
 func (p plot) extremes(series ...trend.Series) (low, high float64) {
 	low = math.Inf(1)
 	for _, s := range p.samples {
@@ -174,7 +176,8 @@ func (p plot) x(at int64) float64 {
 
 func coordinate(v float64) string { return strconv.FormatFloat(v, 'f', 1, 64) }
 
-// draw returns a graph with the gaps of its first series.
+// draw returns a graph with the heading f, the value axis a, and a line for each series. It marks as gaps the times in
+// which the first series has no values.
 func (p plot) draw(f Figure, a axis, series ...trend.Series) Graph {
 	g := Graph{Figure: f, Gaps: p.gaps(series[0]), Empty: "Nothing is recorded yet"}
 	for _, of := range series {
@@ -186,7 +189,7 @@ func (p plot) draw(f Figure, a axis, series ...trend.Series) Graph {
 	return g
 }
 
-// runs splits the samples that know a value at the gaps.
+// runs returns the plotted samples that have a value for a series, grouped into stretches without a gap in time.
 func (p plot) runs(of trend.Series) (all []trend.Day) {
 	var end int64
 	for _, s := range p.samples {
@@ -202,7 +205,8 @@ func (p plot) runs(of trend.Series) (all []trend.Day) {
 	return all
 }
 
-// line draws a series as SVG paths, with one piece for each run of samples.
+// line draws a series as SVG paths on the value axis a. The line is interrupted wherever the series has no values. If
+// the axis starts at zero, the area under the line is drawn too.
 func (p plot) line(of trend.Series, a axis) Line {
 	var path, area strings.Builder
 	for _, run := range p.runs(of) {
@@ -248,7 +252,9 @@ func (p plot) gaps(of trend.Series) (all []Gap) {
 	return all
 }
 
-// roleChanges marks promotions and demotions. Those of one fail-over are too close for a mark each.
+// roleChanges returns the marks on the graphs' time axis for the promotions and demotions among the recent events. An
+// event that is very close to the previous mark gets no mark, because one fail-over changes the roles of many
+// directories at almost the same time.
 func (p plot) roleChanges(recent []events.LifecycleNoted) (all []Tick) {
 	const distanceMin = 3.0
 	last := -distanceMin
@@ -273,7 +279,9 @@ type axis struct {
 	suffix      string
 }
 
-// newAxis returns an axis from at most low to at least high, which must be greater, with labels that are round in a unit.
+// newAxis returns a graph's value axis that covers the range from low to high, where high must exceed low. Its labels
+// are round numbers of a unit, followed by suffix. For example, for values in seconds, unit 60 and suffix " min" give
+// labels in minutes.
 func newAxis(low, high, unit float64, suffix string) axis {
 	// Try steps of 1, 2 and 5 times a power of ten, from small to large, until few enough of them span the range.
 	smallestStep := (high - low) / unit / axisSteps
@@ -298,8 +306,9 @@ func secondsAxis(high float64) axis {
 	return newAxis(0, high, 1, " s")
 }
 
-// bytesAxis returns an axis in the largest binary unit that high reaches, which must be at least 1 KiB. per follows the
-// unit in the labels.
+// bytesAxis returns a graph's value axis for the bytes from low to high. Its labels use the largest binary unit (KiB,
+// MiB and so on) that high reaches, so high must be at least 1 KiB. The text per, such as "/s", is appended to the
+// unit.
 func bytesAxis(low, high float64, per string) axis {
 	const prefixes = "KMGTPE"
 	n := min(int(math.Log2(high))/10, len(prefixes)) // the unit is 1024 to the power of n

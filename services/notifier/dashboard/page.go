@@ -120,7 +120,8 @@ func (s *State) Page(q Query, now time.Time) Page {
 	return p
 }
 
-// frame begins the page of a directory, or the overview. It has a headline only if the site does not answer.
+// frame returns the parts that all pages share, for the page of a directory, or for the overview if the name is empty.
+// It sets the headline only if the site does not answer polls. Otherwise the caller sets it.
 func (s *State) frame(directory string, now time.Time) Frame {
 	f := Frame{
 		Directory: directory, Events: s.eventRows(directory, now),
@@ -142,7 +143,7 @@ func (s *State) frame(directory string, now time.Time) Frame {
 	return f
 }
 
-// headline sums up a site that answers.
+// headline returns the summary at the top of the overview page. The last poll of the site must have succeeded.
 func (s *State) headline() Headline {
 	n := len(s.rows)
 	switch {
@@ -157,8 +158,9 @@ func (s *State) headline() Headline {
 	return calmHeadline(s.total.Protection, s.summary.unmirrored, "Everything is safe")
 }
 
-// servingText says whether guests are served, in a sentence that precedes another. It is empty unless there is an alarm,
-// and the site serves some.
+// servingText returns a sentence for the overview's headline that says how many primaries still serve their guests,
+// with a space at its end. It returns "" unless the worst thing that needs attention is critical, and at least one
+// primary serves its guests.
 func (s *State) servingText() string {
 	switch serving := s.summary.serving; {
 	case serving == 0 || !s.concerns[0].Rank.Critical():
@@ -171,7 +173,8 @@ func (s *State) servingText() string {
 
 const unprotectedText = " unprotected: no second copy, no replica at another site, no snapshot and no backup."
 
-// lagFigure returns the age of the oldest replica, which is also what the loss of a primary site would cost.
+// lagFigure returns the site's key figure "Lag": the age of the data in the replica that lags most. That is also how
+// many seconds of writes would be lost with the primary's site.
 func (s *State) lagFigure() Figure {
 	f := Figure{Name: "Lag", Value: none, More: "no replica"}
 	if c := s.total.Replica; c.Have > 0 {
@@ -339,6 +342,7 @@ func (s *State) fillNodes(t *Table, now time.Time) {
 	t.limit(len(silent)+len(alive), s.command("status"))
 }
 
+// fillGateways fills the overview's table of the gateways and programs that use the site's directories.
 func (s *State) fillGateways(t *Table) {
 	for _, g := range s.summary.gateways.items {
 		where := Cell{Text: g.directory, Link: directoryURL(g.directory)}
@@ -376,7 +380,8 @@ func jobLevel(j api.Job) Level {
 	return Notice
 }
 
-// jobCells returns a row of the table of jobs. of names what the job works on.
+// jobCells returns a job's row in the table of jobs: what the job works on, its state, and its progress or the time of
+// its end. The parameter of is the first cell, which names the image or directory.
 func (s *State) jobCells(j api.Job, of Cell, now time.Time) []Cell {
 	of.More = string(j.Type)
 	state := Cell{Mark: s.current(jobLevel(j)), Text: string(j.State), More: cut(j.Error, detailMax)}

@@ -55,7 +55,8 @@ type listing struct {
 	differences []Cell
 }
 
-// listingLoop asks the peers for their directories when that is due.
+// listingLoop periodically asks the peer sites which directories they have in each pool, until ctx ends. It asks more
+// often while pages are being shown, and not at all while the polls of this site fail.
 func (s *Service) listingLoop(ctx context.Context) {
 	var ended time.Time
 	for {
@@ -95,7 +96,8 @@ func (s *State) listingDelay() time.Duration {
 	return listingInterval + time.Duration(len(s.rows))*listingCost
 }
 
-// ApplyListings records what the peers of a pool have answered. A peer without an answer keeps its last list.
+// ApplyListings records the lists of directories that the peer sites of a pool have given, or the error of the whole
+// request. For a peer that has not answered, it keeps the last list, and records why there is no newer one.
 func (s *State) ApplyListings(pool string, got []api.PeerListing, err error, at time.Time) {
 	for key, l := range s.listings {
 		i := slices.IndexFunc(got, func(g api.PeerListing) bool { return g.Peer == key.site })
@@ -119,7 +121,8 @@ func (s *State) ApplyListings(pool string, got []api.PeerListing, err error, at 
 	}
 }
 
-// compareListings compares each peer's list with a new poll, and drops those of former peers.
+// compareListings compares each peer site's last list of directories with this site's directories, after a new poll. It
+// drops the lists of sites that are no longer peers.
 func (s *State) compareListings() {
 	listings := map[poolAt]*listing{}
 	for _, p := range s.last.Map.Peers {
@@ -130,7 +133,9 @@ func (s *State) compareListings() {
 	s.listings = listings
 }
 
-// compare sums up a peer's list, and finds where it does not mirror this site's.
+// compare compares l, a peer site's list of its directories in a pool, with this site's directories. It stores in l the
+// texts for the page: how many primaries and replicas the peer has, and which directories are not mirrored properly,
+// such as those that only one site has.
 func (s *State) compare(pool string, l *listing) {
 	var both, idle, paused, onlyThere, onlyHere []string
 	there := make(map[string]bool, len(l.directories))
@@ -176,7 +181,8 @@ func (s *State) compare(pool string, l *listing) {
 	add(Notice, onlyHere, "not there")
 }
 
-// holdings counts a site's directories by role. The replaced ones are among the primaries.
+// holdings returns a text that counts a site's directories by role, such as "2 primaries, 1 replica". The number
+// primaries includes the replaced primaries, and total includes the replicas too.
 func holdings(primaries, replaced, total int) string {
 	var parts []string
 	add := func(n int, one, many string) {
@@ -238,8 +244,9 @@ func (s *State) ownSide(pool overview.PoolProtection) Side {
 	return side
 }
 
-// peerSide describes a peer's state, and what it has of a pool: from its last list or, if that is outdated, from what the
-// directories here know of it.
+// peerSide returns what the page shows of a peer site in a pool: the peer's state, and how many primaries and replicas
+// it has. The numbers come from the peer's own last list of directories. If that list is stale, they come from what
+// this site's directories know about their copies at the peer, where they know anything.
 func (s *State) peerSide(peer overview.PoolPeer, now time.Time) Side {
 	var contact api.Contact
 	if i := slices.IndexFunc(s.last.Details.Contacts.Peers, func(c api.Contact) bool { return c.Peer == peer.Peer.Peer }); i >= 0 {
@@ -281,8 +288,9 @@ func (s *State) peerSide(peer overview.PoolPeer, now time.Time) Side {
 	return side
 }
 
-// peerState describes another site. Policy's contact with it and the directories each notice failures that the other
-// does not, so the worse view counts.
+// peerState returns the table cell with the state of a peer site. It has two sources: c is policy's contact with the
+// peer, and seen is what this site's directories report about their copies there. Each source notices failures that the
+// other misses, so the worse of the two is shown.
 func peerState(c api.Contact, seen *peerSummary, now time.Time) Cell {
 	replicas := func(state api.ReplicaState) string { return plural(seen.replicas[state], "replica", "replicas") }
 	switch silent := seen.outages + seen.replicas[api.ReplicaSilent]; {

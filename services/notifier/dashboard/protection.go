@@ -18,8 +18,10 @@ type Risk struct {
 	Oldest, Link string // the directory that would lose most
 }
 
-// risks says what some directories would lose now. An age looks alarming only if one of their conditions says so.
-// histories counts those that can be restored to a point in time.
+// risks returns what the directories summed up in p would lose now in each of four mishaps: the loss of a node, of the
+// primary site or of every site, and a guest that ruins its data. An old replica, snapshot or backup alone does not
+// raise the severity. Only a matching condition among the concerns does. histories is the number of directories that
+// can be restored to a point in time.
 func (s *State) risks(p overview.PoolProtection, histories int, concerns []concern) []Risk {
 	if p.Directories == 0 {
 		return nil
@@ -49,7 +51,7 @@ func (s *State) risks(p overview.PoolProtection, histories int, concerns []conce
 	return all
 }
 
-// copiesRisk says what the loss of one node would cost some directories.
+// copiesRisk returns what the directories summed up in p would lose if one node of this site were lost.
 func copiesRisk(p overview.PoolProtection) Risk {
 	r := Risk{Kind: "Copies", Mishap: "if a node is lost", Level: Notice}
 	switch c := p.Copies; {
@@ -74,9 +76,10 @@ func copiesRisk(p overview.PoolProtection) Risk {
 	return r
 }
 
-// coverageRisk says what a mishap would cost directories that have the coverage c by one kind of protection. lack describes
-// a directory without it. The risk shows the worst case first: a directory without the protection loses more than the
-// oldest with it.
+// coverageRisk returns what a mishap would cost a set of directories, given one kind of protection against it, such as
+// snapshots. c counts the directories that have that protection, that lack it, and that have not reported. lack is the
+// text for a missing protection, such as "no snapshot". Directories without the protection are reported in preference
+// to the age of the oldest protection, because they would lose more.
 func coverageRisk(kind, mishap, lack string, c api.Coverage) Risk {
 	r := Risk{Kind: kind, Mishap: mishap, Level: Notice}
 	total := c.Have + c.None + c.Unknown
@@ -119,7 +122,8 @@ func coverageRisk(kind, mishap, lack string, c api.Coverage) Risk {
 	return r
 }
 
-// forSome qualifies a statement that holds for n of some directories.
+// forSome returns a statement about n out of total directories. Unless it holds for all of them, it is followed by a
+// remark such as "for 2 of 5".
 func forSome(n, total int, statement string) string {
 	if n == total {
 		return statement
@@ -127,7 +131,8 @@ func forSome(n, total int, statement string) string {
 	return statement + " for " + count(n) + " of " + count(total)
 }
 
-// raise gives the risk the level of the worst of the conditions that holds.
+// raise increases the severity of the risk to that of the worst of the given conditions that occurs among the concerns,
+// the things that need attention now. It never lowers the severity.
 func (r *Risk) raise(concerns []concern, conditions ...condition.Name) {
 	for _, name := range conditions {
 		for i := range concerns {
@@ -138,8 +143,9 @@ func (r *Risk) raise(concerns []concern, conditions ...condition.Name) {
 	}
 }
 
-// shortfall lists the kinds of protection that not all directories are known to have, or returns "". unmirrored counts
-// those without a current replica. A second copy is not asked for, because a replica covers the loss of a node too.
+// shortfall returns a phrase that lists the protections (replica, snapshot, backup) that some directories lack or have
+// not reported. It returns "" if nothing is lacking. unmirrored is the number of directories without a current replica
+// at another site. A missing second copy at this site is not listed, because a replica covers the loss of a node too.
 func shortfall(p api.Protection, unmirrored int) string {
 	var lacks []string
 	add := func(n int, lack string) {
@@ -157,7 +163,9 @@ func shortfall(p api.Protection, unmirrored int) string {
 	return strings.Join(lacks, "")
 }
 
-// calmHeadline sums up directories that need no attention. It uses the title safe only if they lack no kind of protection.
+// calmHeadline returns the headline of a page on which nothing needs attention. The parameter safe is the title to use
+// if every directory has a current replica, a snapshot and a backup. Otherwise the headline says which of those are
+// lacking. unmirrored is the number of directories without a current replica at another site.
 func calmHeadline(p api.Protection, unmirrored int, safe string) Headline {
 	switch lacks := shortfall(p, unmirrored); {
 	case lacks == "":

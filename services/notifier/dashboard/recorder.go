@@ -21,13 +21,15 @@ const (
 	saveInterval = 30 * time.Second
 )
 
-// Record adds an assessment of the site to the graphs. It may be a brief one.
+// Record adds the lag, the write rates and the free space of a survey of the site to the graphs. A brief survey, as the
+// monitor makes, is enough.
 func (s *Service) Record(survey overview.Survey) {
 	reading := trend.Read(survey)
 	s.change(func(state *State) { state.ApplyReading(reading) })
 }
 
-// ApplyReading adds the time since the last reading to the graphs.
+// ApplyReading adds a sample to the graphs that covers the time from the previous reading to r. If the two readings are
+// too far apart, the graphs get a gap instead.
 func (s *State) ApplyReading(r trend.Reading) {
 	if sample, ok := r.Since(s.reading); ok {
 		s.day = s.day.With(sample)
@@ -35,7 +37,8 @@ func (s *State) ApplyReading(r trend.Reading) {
 	s.reading = r
 }
 
-// loadDay returns the samples that a data folder has, if any.
+// loadDay reads the samples of the graphs that were saved in a node's data folder. It returns no samples if there is no
+// folder or no such file.
 func loadDay(folder string) (trend.Day, error) {
 	if folder == "" {
 		return nil, nil
@@ -52,7 +55,8 @@ func loadDay(folder string) (trend.Day, error) {
 	return trend.Decode(stored)
 }
 
-// saveLoop stores the samples periodically, and when ctx ends. On a full disk they stay in memory.
+// saveLoop saves the samples of the graphs in the node's data folder, periodically and when ctx ends. If that fails, as
+// on a full disk, the samples stay in memory.
 func (s *Service) saveLoop(ctx context.Context) {
 	if s.deps.Node.Data == "" {
 		return

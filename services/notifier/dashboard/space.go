@@ -28,7 +28,8 @@ type usage struct {
 	missing       []string // the nodes that are not or not wholly in the sums
 }
 
-// ApplyUsage records a measurement of the site's space. One that no node has answered does not replace a better one.
+// ApplyUsage records a measurement of the disk space that the site uses. If the measurement has no bytes at all, as
+// when no node has answered, an earlier measurement with bytes is kept instead.
 func (s *State) ApplyUsage(measured overview.Usage, at time.Time) {
 	u := usage{at: at, directories: make(map[string]api.Space, len(measured.Directories))}
 	for _, n := range measured.Nodes {
@@ -128,7 +129,8 @@ func (u usage) sitePanel(now time.Time) SpacePanel {
 	return p
 }
 
-// panel breaks a sum of this measurement down.
+// panel returns the page's breakdown of used disk space into images, snapshots, history and so on. The parameter of is
+// the space to break down: that of the whole site or of one directory, from the measurement u.
 func (u usage) panel(of api.Space, now time.Time) SpacePanel {
 	p := SpacePanel{Used: size(of.UsedBytes), Missing: overview.Some(u.missing, namesShown), At: timestamp(u.at, now)}
 	if of.UsedBytes == 0 {

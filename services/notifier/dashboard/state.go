@@ -48,7 +48,8 @@ func (r *row) mirrored() bool {
 	return r.protection.Replica.Have > 0 && (r.Role == events.Master || r.State == overview.Replaying)
 }
 
-// unprotected reports whether a primary is known to have no protection of any kind.
+// unprotected reports whether the directory is a primary that is known to have no second copy, no replica, no snapshot
+// and no backup.
 func (r *row) unprotected() bool {
 	p := r.protection
 	noSecondCopy := p.Copies.Most < 2
@@ -188,8 +189,8 @@ func rowsOf(snapshot Snapshot) []row {
 			r.rank = rank
 		}
 		r.serves = surveyed.ServesGuests() && !snapshot.Map.Site.NoQuorum
-		// An alarm of a directory that serves its guests is about the other site. Repeated in every row, it would hide the
-		// directories whose guests suffer.
+		// If a directory serves its guests, its alarm is about the other site, and is lowered to a warning here. Such an
+		// alarm would be repeated in every row, and hide the directories whose guests are affected.
 		if r.serves && r.rank.Critical() {
 			r.rank = condition.Lagging
 		}
@@ -202,7 +203,8 @@ func rowsOf(snapshot Snapshot) []row {
 	return rows
 }
 
-// sampleLags adds the rows' lags to their series, and drops the series of removed directories.
+// sampleLags adds each directory's current lag to the samples from which its small lag chart is drawn. It drops the
+// samples of removed directories.
 func (s *State) sampleLags(at time.Time) {
 	slot := at.Truncate(sampleInterval)
 	passed := int(slot.Sub(s.sampled) / sampleInterval)
@@ -239,7 +241,8 @@ func (s *State) row(name string) *row {
 	return nil
 }
 
-// current returns the level to show: old data does not prove that anything is good.
+// current returns the severity to show for l. Good becomes Unknown while polls fail or the site has no quorum, because
+// old data does not prove that anything is still good.
 func (s *State) current(l Level) Level {
 	if l == Good && (!s.failed.IsZero() || s.last.Map.Site.NoQuorum) {
 		return Unknown
@@ -247,8 +250,9 @@ func (s *State) current(l Level) Level {
 	return l
 }
 
-// useDetails records that a page shows a directory, and returns the fetch that is due for it, if any. A host that has
-// not answered the last poll is not asked.
+// useDetails records that a page shows the named directory. If the directory's details, such as its images and
+// snapshots, are due to be fetched from its host, it returns the request for that and true. A host that has not
+// answered the last poll is not asked.
 func (s *State) useDetails(name string, now time.Time) (detailsRequest, bool) {
 	r := s.row(name)
 	if r == nil || !r.reported || !s.failed.IsZero() {

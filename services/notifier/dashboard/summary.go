@@ -132,8 +132,8 @@ func (sum *summary) count(r *row) {
 	}
 }
 
-// countPeers adds what one directory knows about other sites: which of them have a copy and in which role, and which are
-// silent.
+// countPeers adds what one directory knows about other sites to the totals of those sites: whether a site has the
+// directory's primary or a replica, and whether that copy is silent or does not follow.
 func (sum *summary) countPeers(r *row) {
 	peer := func(site string) *peerSummary {
 		key := poolAt{r.Pool(), site}

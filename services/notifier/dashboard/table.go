@@ -80,7 +80,7 @@ func newTable(id, title, empty string, headings ...string) Table {
 	return t
 }
 
-// add appends a row, which has the level of its mark.
+// add appends a row with one cell for each column. If a cell has a severity mark, the whole row gets that severity.
 func (t *Table) add(cells ...Cell) {
 	r := TableRow{Level: Plain, Cells: cells}
 	for i, c := range cells {

@@ -53,7 +53,7 @@ func (c collector) Collect(out chan<- prometheus.Metric) {
 		}
 	}
 	for _, row := range condition.All() {
-		if row.From != condition.Scrapes {
+		if row.From != condition.Scrapes { // otherwise only Prometheus can detect the condition
 			gauge(c.count, float64(counts[row.Name]), string(row.Name), string(row.Rank.Severity()))
 		}
 	}

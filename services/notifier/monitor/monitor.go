@@ -74,6 +74,7 @@ func New(d Deps) *Monitor {
 	return m
 }
 
+// last returns the problems that hold now, and the Unix time of the last assessment of the site that succeeded.
 func (m *Monitor) last() ([]finding, float64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -86,7 +87,9 @@ func (m *Monitor) lastDrills() []api.PlanDrills {
 	return m.drills
 }
 
-// Run runs the monitor until ctx ends. Assessing does not wait for publishing, which blocks while there is no quorum.
+// Run assesses the site periodically, as `status` does, and publishes an event when a problem begins or ends, until ctx
+// ends. Events are published in a separate goroutine, because publishing blocks while the site has no quorum, and the
+// assessments must go on.
 func (m *Monitor) Run(ctx context.Context) {
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -110,7 +113,8 @@ func (m *Monitor) Run(ctx context.Context) {
 	running.Wait()
 }
 
-// assess surveys the site once.
+// assess surveys the site once, records which problems it has, and wakes the goroutine that publishes their events. A
+// survey that fails is itself recorded as a problem.
 func (m *Monitor) assess(ctx context.Context) {
 	within, cancel := context.WithTimeout(ctx, m.deps.Timeouts.Survey)
 	defer cancel()
@@ -133,7 +137,8 @@ func (m *Monitor) assess(ctx context.Context) {
 	wait.Wake(m.assessed)
 }
 
-// publish folds the conditions' events in LIFECYCLE, and appends those that are due, until an error occurs or ctx ends.
+// publish appends an event to the stream LIFECYCLE whenever a problem of the site has begun or ended, until an error
+// occurs or ctx ends. It also reads those events from the stream, to know which of them any node has published already.
 func (m *Monitor) publish(ctx context.Context) error {
 	last, err := m.load(ctx)
 	if err != nil {
@@ -160,8 +165,8 @@ func (m *Monitor) publish(ctx context.Context) error {
 	return fmt.Errorf("publish conditions: %w", g.Wait())
 }
 
-// load folds the conditions' events that LIFECYCLE has, and returns its last sequence. It skips the other events, which
-// at an old site are a few hundred thousand.
+// load reads from the stream LIFECYCLE which problems have begun and not ended, and returns the stream's last sequence.
+// It fetches only the events about conditions, because an old site has a few hundred thousand other events.
 func (m *Monitor) load(ctx context.Context) (last uint64, err error) {
 	state, err := m.deps.Bus.State(ctx, events.StreamLifecycle)
 	if err != nil {

@@ -73,7 +73,10 @@ func newTracker(node string, settle time.Duration) *tracker {
 	return &tracker{node: node, settle: settle, found: map[problem]finding{}, open: map[problem]openProblem{}}
 }
 
-// observe records an assessment: its warnings, the worst first, and which other warnings it would have shown.
+// observe records the warnings, the worst first, that an assessment of the site has found. It notes since when each
+// problem has been present. For each open problem, whose beginning is published and whose end is not, it notes since
+// when the problem has been absent. covers reports whether the assessment would have found a given warning. If it would
+// not, as when a node has not answered, the problem does not count as absent.
 func (t *tracker) observe(at time.Time, warnings []overview.Warning, covers func(overview.Warning) bool) {
 	found := make(map[problem]finding, len(warnings))
 	for _, w := range warnings {
@@ -94,7 +97,8 @@ func (t *tracker) observe(at time.Time, warnings []overview.Warning, covers func
 	}
 }
 
-// evolve applies an event of LIFECYCLE. It skips the conditions of a later release, which this one cannot assess.
+// evolve updates the set of open problems, which have begun and not ended, with an event of the stream LIFECYCLE. It
+// ignores events about conditions that only a later release knows, because this release cannot assess them.
 func (t *tracker) evolve(event events.LifecycleNoted) {
 	if event.Condition == nil {
 		return
@@ -106,13 +110,17 @@ func (t *tracker) evolve(event events.LifecycleNoted) {
 		t.open[p] = openProblem{began: event}
 	case event.What == events.ConditionEnded:
 		delete(t.open, p)
-		if f, holds := t.found[p]; holds { // this monitor's assessment may be the older one, so it must settle again
+		// Another monitor may have ended the problem on newer evidence than this monitor has. So if the problem is still
+		// found here, the wait before it begins again starts over.
+		if f, holds := t.found[p]; holds {
 			t.found[p] = finding{Warning: f.Warning, since: t.assessed}
 		}
 	}
 }
 
-// next returns an event that is due, or nil. Ends come first, because they make room.
+// next returns the next event to publish about a problem of the site, or nil. An end is due once an open problem has
+// been absent for long enough, and a beginning once a new problem has been present for long enough. Ends come first,
+// because only subjectsMax problems of one condition may be open at a time.
 func (t *tracker) next() *events.LifecycleNoted {
 	opened := map[condition.Name]int{}
 	for _, p := range slices.SortedFunc(maps.Keys(t.open), compareProblems) {
@@ -144,8 +152,8 @@ func (t *tracker) next() *events.LifecycleNoted {
 	return t.beginning(t.found[first].Warning)
 }
 
-// beginDelays returns how long each condition must last before it begins: one Timeouts.Settle for each minute that its
-// alert waits.
+// beginDelays returns, for each condition, how long it must last before an event says that it has begun. That is one
+// Timeouts.Settle for each minute that the condition's Prometheus alert waits, but at least one and at most settlesMax.
 func (t *tracker) beginDelays() map[condition.Name]time.Duration {
 	delays := map[condition.Name]time.Duration{}
 	for _, c := range condition.All() {
@@ -155,8 +163,9 @@ func (t *tracker) beginDelays() map[condition.Name]time.Duration {
 	return delays
 }
 
-// endDelay returns how long a problem must be absent before it ends. That is much longer if another live node began it,
-// because the monitors of two nodes may disagree.
+// endDelay returns how long a problem must be absent before an event says that it has ended. The delay is much longer
+// if another node published the problem's beginning and is still alive. That node's monitor may still see the problem,
+// as when a peer is unreachable from that node only.
 func (t *tracker) endDelay(o openProblem) time.Duration {
 	if by := o.began.Node; by != t.node && slices.ContainsFunc(t.alive, func(i api.Instance) bool { return i.Node == by }) {
 		return t.settle * foreignSettles
@@ -164,7 +173,7 @@ func (t *tracker) endDelay(o openProblem) time.Duration {
 	return t.settle
 }
 
-// beginning returns the event with which a warning's problem begins.
+// beginning returns the lifecycle event which says that the problem described by a warning has begun.
 func (t *tracker) beginning(w overview.Warning) *events.LifecycleNoted {
 	note := &events.ConditionNote{
 		Name: string(w.Condition), Subject: w.What, Severity: string(w.Severity),
@@ -189,8 +198,9 @@ func shorten(text string) string {
 	return text
 }
 
-// holding returns the problems that the last assessment found, and the open ones that it did not cover. The oldest come
-// first, so that a bound on their number keeps the same ones from one scrape to the next.
+// holding returns the problems that count as present. Those are the problems that the last assessment found, and the
+// problems that have begun earlier and that it could not check. The oldest come first, so that the metrics, which
+// export only a limited number, show the same problems from one scrape to the next.
 func (t *tracker) holding() []finding {
 	all := slices.Collect(maps.Values(t.found))
 	for p, o := range t.open {

@@ -35,8 +35,10 @@ func nameOf(k key, what string) string {
 	return fmt.Sprintf("%s (%.100s)", strings.ReplaceAll(string(k.Condition), "_", " "), what)
 }
 
-// compose returns the message for a record that has all findings. It tells all that still holds, so a person needs to read
-// only the last message.
+// compose returns the message to send to a person about the site's problems. v has the findings, which are the problems
+// that hold now. r is the record of what the receiver has been told, and must have an entry for each finding. The
+// message describes new, lasting and ended problems, in that order. It repeats everything that still holds, so a person
+// needs to read only the last message.
 func (o origin) compose(r record, v *view) receiver.Message {
 	var begun, ended, lasting section
 	state := "OK" // or the severity of the first finding, which is the worst
@@ -53,7 +55,7 @@ func (o origin) compose(r record, v *view) receiver.Message {
 		}
 	}
 
-	// Add the entries that have no finding now.
+	// Add the recorded problems that are not found now: those that have ended, and those whose end is not certain yet.
 	for _, e := range r.Entries {
 		switch {
 		case !e.isOpen() && e.Unsent:
@@ -95,7 +97,9 @@ func firstOf(headlines []string) string {
 	return headlines[0] + ", and " + quantity.Count(len(headlines)-1, "more problem", "more problems")
 }
 
-// describe returns a paragraph for each cause of a finding: what has happened, how the guests are, why, and what to do.
+// describe returns the paragraphs of a message about one problem, one for each of its causes: what has happened, how
+// the guests are affected, why, and what to do. when is a phrase that says since when the problem holds. returns is how
+// often the problem has come back after it had ended.
 func (o origin) describe(f finding, s overview.Survey, when string, returns int) (paragraphs []string) {
 	for _, c := range f.causes {
 		all := []string{strings.ToUpper(string(c.Severity)) + " " + when + ": " + headline(c, s) + ".", explanation(c)}
@@ -115,7 +119,8 @@ func (o origin) describe(f finding, s overview.Survey, when string, returns int)
 		if o.hasGuests && len(c.Remedy.Steps.MovedScopes()) > 0 {
 			all = append(all, "That moves only the disks. To move the guests too, add --plan FILE.")
 		}
-		if c.Condition == condition.ReplicaDisconnected && f.Subject != "" { // a primary does not know that setting
+		// A primary does not know whether its replicas have --auto-resync, so the message only mentions the possibility.
+		if c.Condition == condition.ReplicaDisconnected && f.Subject != "" {
 			all = append(all, "Replicas with --auto-resync need no command: they resync once they reach this site.")
 		}
 		if returns > 0 {
@@ -126,8 +131,10 @@ func (o origin) describe(f finding, s overview.Survey, when string, returns int)
 	return paragraphs
 }
 
-// adviceLines returns the lines that say what to do about a cause. Each command has a line of its own, which begins with two
-// spaces.
+// adviceLines returns the lines of a message that say what to do about a problem. Each command has a line of its own,
+// which begins with two spaces. Normally the advice is the one remedy that sums up all warnings of the cause. If the
+// first warning's remedies must run at a particular host, or are alternatives without commands, they are listed
+// separately instead.
 func (o origin) adviceLines(c overview.Cause) (all []string) {
 	advice := hints.Advice{c.Remedy}
 	own := c.Warnings[0].Remedies
@@ -155,8 +162,9 @@ func (o origin) adviceLines(c overview.Cause) (all []string) {
 	return all
 }
 
-// commandLines returns the lines for the steps of a remedy. Each site gets a line of its own, because a command refuses to run
-// at another.
+// commandLines returns the lines of a message for the steps of a remedy: the introduction lead with the place to run
+// them, and then the command. Whenever the next step must run at another site or host, a new introduction and command
+// follow, because a command refuses to run at the wrong site.
 func (o origin) commandLines(lead string, r hints.Remedy) []string {
 	place := o.placeOf(r.Steps[0])
 	lead += " (" + place + "):"
@@ -169,7 +177,7 @@ func (o origin) commandLines(lead string, r hints.Remedy) []string {
 	return append([]string{lead, "  " + o.command(here)}, o.commandLines("If that has worked", r)...)
 }
 
-// placeOf says where a step runs.
+// placeOf returns the words that say where a step of a remedy must run, such as "at site east" or "at host kvm1".
 func (o origin) placeOf(s hints.Step) string {
 	if s.Host != "" {
 		return "at host " + s.Host
@@ -178,7 +186,8 @@ func (o origin) placeOf(s hints.Step) string {
 	return "at site " + cmp.Or(s.At.Site, peer.Site, o.site)
 }
 
-// command returns the steps of a remedy for a shell.
+// command returns the steps of a remedy as a command line for a shell. Unless the remedy is for a particular host, each
+// command gets a flag that names its site.
 func (o origin) command(r hints.Remedy) string {
 	if r.Host() == "" {
 		return o.atSite(r.Command())
@@ -190,7 +199,8 @@ func (o origin) command(r hints.Remedy) string {
 	return r.Command()
 }
 
-// evidence returns the words of `status`. It leaves a long text out, because a cut could go through a command in it.
+// evidence returns the text with which `status` reports a cause, for a message. A long text is replaced by a reference
+// to `status`. It is not shortened, because the cut could go through a command in it.
 func (o origin) evidence(c overview.Cause) string {
 	const textBytesMax = 600
 	text := c.What + ": " + o.atSite(c.Message)
@@ -200,7 +210,8 @@ func (o origin) evidence(c overview.Cause) string {
 	return text
 }
 
-// describeEnd returns the paragraph for an entry that has ended.
+// describeEnd returns the paragraph of a message which says that the problem e has ended. findings are the problems
+// that hold now. If a critical finding may merely be hiding e, the paragraph says only that e is no longer reported.
 func describeEnd(e entry, findings []finding) string {
 	if slices.ContainsFunc(findings, func(f finding) bool { return f.critical() && mayReplace(f, e) }) {
 		return lines("No longer reported: " + e.headline() + ". The problem above may have replaced it.")
@@ -213,7 +224,8 @@ func describeEnd(e entry, findings []finding) string {
 	return lines(all...)
 }
 
-// mayReplace reports whether a finding is about the same thing as an entry, and so may hide its cause.
+// mayReplace reports whether the present problem f is about the same thing as the earlier problem e. If so, e may have
+// disappeared only because f hides it, as a full disk hides a disk that is filling up.
 func mayReplace(f finding, e entry) bool {
 	sameSubject := e.Subject != "" && f.Subject == e.Subject
 	filled := e.Condition == condition.DiskFilling && f.Condition == condition.DiskFull
@@ -224,7 +236,8 @@ func mayReplace(f finding, e entry) bool {
 	return sameSubject || filled || (ofReplicas && sameDirectory)
 }
 
-// atSite makes each command in a text name its site, and refuse to run at another that the reader may have selected.
+// atSite adds to each tidemark command in a text the flag that names the site at which it must run. The command then
+// refuses to run at any other site, which the reader's shell may have selected.
 func (o origin) atSite(text string) string {
 	return hints.Redirect(text, func(_ string, at hints.Place) string {
 		if peer, found := lists.Find(o.sites, func(p overview.PoolPeer) bool { return at.URL != "" && p.URL == at.URL }); found {
@@ -237,7 +250,9 @@ func (o origin) atSite(text string) string {
 	})
 }
 
-// body joins the paragraphs that fit, and the first lines of the others. It cuts no line, because half a command can do harm.
+// body joins paragraphs and a footer into a message body of at most [receiver.BodyBytesMax]. A paragraph that does not
+// fit is reduced to its first line, or left out if that does not fit either. No line is ever cut, because half a
+// command can do harm.
 func (o origin) body(paragraphs []string) string {
 	const noteBytes = 60
 	footer := lines("From node "+o.node+". For the present state, run at site "+o.site+":", "  "+o.atSite(hints.Command("status")))

@@ -33,7 +33,9 @@ type heartbeat struct {
 	failure atomic.Value // the error of the last call, as a string
 }
 
-// heldBack returns why the heartbeat must stay silent, or "".
+// heldBack returns the name of the problem because of which the heartbeat URL must not be called, or "" if there is
+// none. A call tells an outside monitor that the site is well. So it is withheld if a warning is critical, or if
+// messages to people cannot be delivered.
 func heldBack(warnings []overview.Warning) string {
 	for _, w := range warnings {
 		if w.Rank.Critical() || w.Condition == condition.NotifyFailing {
@@ -48,7 +50,9 @@ func (h *heartbeat) describe(bool) api.Receiver {
 	return api.Receiver{ID: h.ID, Name: h.Name, Heartbeat: true, Error: failure}
 }
 
-// step makes the next call if that is due within [heartbeatLead], and the assessment shows nothing that holds it back.
+// step calls the heartbeat URL, which tells an outside monitor that the site is well, unless the assessment a shows a
+// problem that forbids that. It does nothing unless the next call is due within [heartbeatLead], and then waits for the
+// exact time.
 func (h *heartbeat) step(ctx context.Context, a overview.Assessment) {
 	left := time.Until(h.next)
 	if left > heartbeatLead || heldBack(a.Warnings) != "" {
@@ -64,6 +68,8 @@ func (h *heartbeat) test(ctx context.Context, a overview.Assessment) api.Receive
 	return h.call(ctx, a, receiver.Message{Test: true})
 }
 
+// call calls the heartbeat URL once, unless a problem of the site or of this process's receivers forbids reporting that
+// all is well. It remembers the call's error, and logs the first failure of a series.
 func (h *heartbeat) call(ctx context.Context, a overview.Assessment, m receiver.Message) api.ReceiverTest {
 	if why := heldBack(slices.Concat(a.Warnings, h.local())); why != "" {
 		return api.ReceiverTest{HeldBack: why}

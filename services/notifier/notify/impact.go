@@ -14,7 +14,8 @@ import (
 // namesShown bounds the guests that a line names.
 const namesShown = 3
 
-// guestsText names the guests or directories of an impact in a headline, or returns "".
+// guestsText returns, for a headline, the names of the guests or directories that a problem affects, or "" if there are
+// no names.
 func guestsText(i overview.Impact) string {
 	names := overview.Some(i.Names, namesShown)
 	switch {
@@ -26,7 +27,8 @@ func guestsText(i overview.Impact) string {
 	return "guests " + names
 }
 
-// impactLines say which guests a cause concerns, whether they run, and whether they are protected.
+// impactLines returns the lines of a message that say which guests a problem affects, whether they run, and whether a
+// replica protects them.
 func impactLines(i overview.Impact, site string) []string {
 	guests := "all of site " + site
 	switch {
@@ -55,7 +57,9 @@ func impactLines(i overview.Impact, site string) []string {
 	}
 }
 
-// sideLines say what only each side of a split brain has. Several are compared by the command of their cause.
+// sideLines returns two lines for a message about a split brain, which say what data only each of the two sides has. It
+// returns nothing for any other problem. It also returns nothing if several directories are split, because the command
+// in the message's advice compares those.
 func sideLines(c overview.Cause, s overview.Survey) (all []string) {
 	row, found := lists.Find(s.Rows, func(row overview.Row) bool { return row.Directory == c.Warnings[0].Directory })
 	isOneSplit := c.Condition == condition.SplitBrain && len(c.Warnings) == 1
@@ -68,6 +72,7 @@ func sideLines(c overview.Cause, s overview.Survey) (all []string) {
 	}
 }
 
+// activityText returns the answer to "Running:" in a message, for guests in the state s.
 func activityText(s overview.GuestState) string {
 	switch s.Activity {
 	case overview.RunningTwice:
@@ -96,6 +101,8 @@ func activityText(s overview.GuestState) string {
 	}
 }
 
+// protectionText returns the answer to "Protected by a replica:" in a message. c counts the affected directories that
+// have a replica, that have none, and for which that is not known.
 func protectionText(c api.Coverage) string {
 	have := "yes, it is up to date"
 	if c.OldestSeconds > overview.DefaultRPO.Seconds() {

@@ -37,11 +37,14 @@ type loginState struct {
 	At time.Time `json:"at"`
 }
 
-// allows reports whether the login may be tried. A person's test does not wait, because the server may have been repaired.
+// allows reports whether a login at a receiver's server may be tried now. After a refusal, the next attempt must wait
+// for refusalDelay, so that the server does not ban this site. A test that a person has asked for need not wait,
+// because the server may have been repaired, unless there have been refusalsMax refusals in a row.
 func (s loginState) allows(isTest bool, now time.Time) bool {
 	return s.Refusals == 0 || hasPassed(refusalDelay, s.At, now) || (isTest && s.Refusals < refusalsMax)
 }
 
+// loadLogin returns the tracker of the refusals of one login, with the state that was saved in file, if there is any.
 func loadLogin(id receiver.Login, file string, log *slog.Logger) *login {
 	l := &login{Login: id, file: file, log: log, busy: make(chan struct{}, 1)}
 	state := loginState{ReceiverLogin: api.ReceiverLogin{Account: id.Account}}
@@ -52,7 +55,8 @@ func loadLogin(id receiver.Login, file string, log *slog.Logger) *login {
 	return l
 }
 
-// guard returns a receiver that fails without connecting while the login may not be tried.
+// guard wraps a receiver so that it does not repeat a refused login so often that the server bans this site. For some
+// time after a refusal, the wrapped Send fails without connecting. Attempts with the same login run one at a time.
 func (l *login) guard(r receiver.Receiver) receiver.Receiver {
 	send := r.Send
 	r.Send = func(ctx context.Context, m receiver.Message) error {
@@ -73,7 +77,9 @@ func (l *login) guard(r receiver.Receiver) receiver.Receiver {
 	return r
 }
 
-// note records the result of an attempt: a refusal counts, and a success ends a series of refusals.
+// note records the result of an attempt to send with this login. A refused login adds to the count of refusals in a
+// row, or starts a new count if the last refusal was long ago. A success resets the count. Any other error changes
+// nothing.
 func (l *login) note(err error) {
 	old := l.state.Load()
 	next := api.ReceiverLogin{Account: l.Account, Version: old.Version + 1}
@@ -91,7 +97,9 @@ func (l *login) note(err error) {
 	}
 }
 
-// adopt takes the state of another notifier if it is newer, unless another password was refused there. l may be nil.
+// adopt takes over what another node's notifier knows about refusals of the same account, if that is newer than what
+// this notifier knows. The nodes may share an address, which the server would ban for their refusals together. A
+// refusal of a different password is ignored. l and other may be nil.
 func (l *login) adopt(other *api.ReceiverLogin) {
 	if l == nil || other == nil || other.Account != l.Account {
 		return

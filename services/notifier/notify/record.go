@@ -30,7 +30,9 @@ const (
 	textRunesMax   = 300
 )
 
-// endDelay returns how long a cause must be absent before its end is told, by how often it has returned.
+// endDelay returns how long a problem must be absent before a message says that it has ended. returns is how often the
+// problem has come back after an end. The delay grows with that number, so that a problem that comes and goes does not
+// flood the receiver.
 func endDelay(returns int) time.Duration {
 	delays := []time.Duration{time.Minute, 15 * time.Minute, 2 * time.Hour, 6 * time.Hour}
 	return delays[min(max(returns, 0), len(delays)-1)]
@@ -81,10 +83,13 @@ func (e entry) headline() string {
 	return cmp.Or(e.Headline, headline(overview.Cause{Condition: e.Condition, What: e.What}, overview.Survey{}))
 }
 
-// mayHold reports whether an assessment shows the cause, perhaps as the consequence of another, or cannot tell for one of
-// its directories. spread are the directories to which it may have spread since it was told.
+// mayHold reports whether the problem e, which a receiver has been told about, may still exist according to an
+// assessment. That is so if the assessment has a warning for it, even as the consequence of another problem. It is also
+// so if the assessment could not check one of the problem's directories. spread names further directories that the
+// problem may have reached since the last message.
 func (e entry) mayHold(a overview.Assessment, spread []string) bool {
-	if e.Condition == condition.HeartbeatFailing && heldBack(a.Warnings) != "" { // it is not being called
+	// While another problem keeps the heartbeat from being called, nothing can show that it works again.
+	if e.Condition == condition.HeartbeatFailing && heldBack(a.Warnings) != "" {
 		return true
 	}
 	if e.isAmong(a.Warnings) {
@@ -122,7 +127,8 @@ func (r record) hasNews() bool {
 // clock that was wrong delays nothing for long.
 func hasPassed(d time.Duration, since, now time.Time) bool { return now.Sub(since).Abs() >= d }
 
-// isDue reports whether there is a message to send: news, a summary or a reminder.
+// isDue reports whether a message must be sent to the record's receiver: because a problem has begun, worsened or
+// ended, because an earlier message could not be delivered, or as the daily reminder of problems that still hold.
 func (r record) isDue(now time.Time) bool {
 	if r.hasNews() || r.Failures > 0 {
 		return true
@@ -130,7 +136,10 @@ func (r record) isDue(now time.Time) bool {
 	return slices.ContainsFunc(r.Entries, entry.isOpen) && hasPassed(reminderInterval, r.Sent, now)
 }
 
-// advance returns the record with the beginnings and ends that are due.
+// advance brings r, the record of what a receiver has been told, up to date with v, this notifier's view of the site's
+// problems. A problem that is new or worse, and has held for long enough, gets an open entry. The entry of a problem
+// that has been absent for long enough is ended. Both are marked as unsent, for the next message. changed reports
+// whether the returned record must be stored.
 func (r record) advance(v *view) (_ record, changed bool) {
 	r.Entries = slices.Clone(r.Entries)
 	completed := r.completeAspects(v)
@@ -140,7 +149,9 @@ func (r record) advance(v *view) (_ record, changed bool) {
 		r = r.withFindings(v)
 	}
 
-	// The causes of one outage end some seconds apart, and their ends are to share a message.
+	// The problems of one outage end some seconds apart, and their ends should share a message. So an end waits for up
+	// to aftermathTimeout while another end is due soon, or a new problem has not been told yet. An end that is due
+	// within beginMargin needs no such wait, because it is included below. endDelay(0), the shortest delay, bounds "soon".
 	endsSoon := func(e entry) bool {
 		left := endDelay(e.Returns) - v.absence(e)
 		return e.isOpen() && v.absent[e.key] > 0 && left > beginMargin && left < endDelay(0)
@@ -166,7 +177,8 @@ func (r record) advance(v *view) (_ record, changed bool) {
 	return r, begins || ends || completed || dated
 }
 
-// dateAbsences sets [entry.Gone], and clears it if the cause has returned.
+// dateAbsences notes in each open entry of the record since when its problem has provably been absent ([entry.Gone]),
+// so that the wait for its end outlasts a restart. It clears that time if the problem has been seen again since.
 func (r record) dateAbsences(v *view) (changed bool) {
 	for i, e := range r.Entries {
 		switch {
@@ -182,7 +194,9 @@ func (r record) dateAbsences(v *view) (changed bool) {
 	return changed
 }
 
-// completeAspects gives the open entries of an earlier release the present aspects, so that an upgrade repeats no message.
+// completeAspects fills in the aspects of the open entries that an earlier release has stored without any. The aspects
+// of a problem are its reasons and its extent, and a new aspect causes a new message. The present aspects are taken as
+// already told, so that an upgrade repeats no message.
 func (r record) completeAspects(v *view) (changed bool) {
 	for _, f := range v.findings {
 		if i := r.index(f.key); r.isOpen(f.key) && r.Entries[i].Aspects == nil {
@@ -193,7 +207,9 @@ func (r record) completeAspects(v *view) (changed bool) {
 	return changed
 }
 
-// withFindings returns the record with all findings, settled or not. A message names them all, so each needs an end.
+// withFindings returns the record with an unsent entry for every present problem that is new to the receiver or has
+// become worse. That includes problems that have not yet lasted long enough to cause a message by themselves. A message
+// names all present problems, so each needs an entry, by which its end is reported later.
 func (r record) withFindings(v *view) record {
 	r.Entries = slices.Clone(r.Entries)
 	for _, f := range v.findings {
@@ -204,7 +220,9 @@ func (r record) withFindings(v *view) record {
 	return r
 }
 
-// isNews reports whether a finding has not been told, or has become worse since.
+// isNews reports whether the present problem f is worth a message to the receiver of the record r. It is if the
+// receiver has not been told about it, or if it has become worse: it has a new aspect (a further reason or a greater
+// extent), has become critical, or is critical and has spread to more directories.
 func (r record) isNews(f finding, v *view) bool {
 	if !r.isOpen(f.key) {
 		return true
@@ -219,16 +237,18 @@ func (r record) isNews(f finding, v *view) bool {
 		return false
 	}
 
-	// A critical finding is also news if it was not critical before, or has spread to more directories. An entry names only
-	// up to directoriesMax of those, so with more only their number counts.
+	// told.Critical is the number of affected directories in the last message, or zero if the problem was not critical
+	// then. An entry stores at most directoriesMax names. If there were more, only a greater number shows a spread.
 	names := f.directories()
 	untold := slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(told.Directories, name) })
 	spread := len(names) > told.Critical || (told.Critical <= directoriesMax && untold)
 	return told.Critical == 0 || (spread && hasPassed(spreadInterval, r.Sent, v.at))
 }
 
-// isNews reports whether an aspect that has lasted for some time is worth another message. quiet says that no message was
-// sent for [relapseInterval].
+// isNews reports whether the aspect a, a reason or extent of the already reported problem e, is worth another message.
+// lasted is how long the aspect has held. An aspect that the last message had is no news. An aspect that only an
+// earlier message had must last much longer than a new one, so that two alternating aspects do not flood the receiver.
+// That longer wait is waived if quiet is set, which means that no message was sent for [relapseInterval].
 func (e entry) isNews(a aspect, lasted time.Duration, quiet bool) bool {
 	switch {
 	case e.Aspects == nil, slices.Contains(e.Aspects, a):
@@ -239,7 +259,8 @@ func (e entry) isNews(a aspect, lasted time.Duration, quiet bool) bool {
 	return lasted >= beginMargin
 }
 
-// opened returns the entries with an unsent one for a finding at their end.
+// opened returns the record's entries with a new, unsent entry for the present problem f at the end. An earlier entry
+// for the same problem is removed, and the new entry inherits its past. It may modify r.Entries.
 func (r record) opened(f finding, v *view) []entry {
 	names := f.directories()
 	e := entry{
@@ -271,7 +292,9 @@ func (r record) opened(f finding, v *view) []entry {
 	return append(slices.Delete(r.Entries, i, i+1), e)
 }
 
-// retained returns the entries that are still needed: the open ones, and the last few that have ended.
+// retained returns the entries that the record still needs: those of open problems, and a few of ended problems. An
+// ended problem is kept until its end has been sent, and for endedRetention, so that a return of the problem is
+// recognized.
 func (r record) retained(now time.Time) (kept []entry) {
 	for i, e := range r.Entries {
 		amongLast := len(r.Entries)-i <= endedMax

@@ -63,6 +63,9 @@ type sender struct {
 	retryAt time.Duration // in the time of [view.watched]
 }
 
+// describe returns the receiver's status, for a list of receivers. If withRecord is set, it includes the record of what
+// the receiver has been told. Other notifiers read that record, and take it as proof that this notifier is able to
+// send.
 func (s *sender) describe(withRecord bool) api.Receiver {
 	r := s.record.Load()
 	described := api.Receiver{ID: s.ID, Name: s.Name, Error: r.Error, Login: s.login.describe()}
@@ -72,12 +75,15 @@ func (s *sender) describe(withRecord bool) api.Receiver {
 	return described
 }
 
-// step takes an assessment, and sends the message that is due if it is this notifier's turn.
+// step processes a new assessment of the site for one receiver. It fetches from the other nodes' notifiers their
+// records of what the receiver has been told. Only one notifier at a time sends to a receiver. If that is this
+// notifier, step updates the record, and sends a message if one is due.
 func (s *sender) step(ctx context.Context, a overview.Assessment) {
 	defer s.save()
 	s.view.observe(a, s.record.Load().Entries)
 	s.merge(s.of.records(ctx))
-	if s.view.watched < beginMargin { // at first, both the view and the peers may be incomplete
+	// Just after its start, this sender may not know all problems or all other notifiers yet, so it sends nothing.
+	if s.view.watched < beginMargin {
 		s.retryAt = 0 // the failures may be those of a URL that has since been corrected
 		return
 	}
@@ -93,7 +99,9 @@ func (s *sender) step(ctx context.Context, a overview.Assessment) {
 	}
 }
 
-// test sends a test message, and then the summary if one is due. A failure counts like that of any message.
+// test sends the test message that a person has asked for. A failure is recorded like that of any other message. If the
+// test succeeds after earlier messages have failed, and there is undelivered news, test then sends the summary of the
+// site's problems too.
 func (s *sender) test(ctx context.Context, a overview.Assessment) api.ReceiverTest {
 	defer s.save()
 	if s.login != nil {
@@ -110,14 +118,17 @@ func (s *sender) test(ctx context.Context, a overview.Assessment) api.ReceiverTe
 		s.view.observe(a, r.Entries)
 		err = s.deliver(ctx, a)
 	case r.Failures > 0:
-		s.write(r.delivered(r.Sent)) // a test replaces no reminder
+		s.write(r.delivered(r.Sent)) // clears the failures; the old time stays, so that a test postpones no reminder
 	}
 	return resultOf(err)
 }
 
-// deliver sends the message that tells all findings, and records the outcome.
+// deliver sends the receiver one message about all present problems of the site, and about those that have ended since
+// the last message. It notes the success or failure in the record of what the receiver has been told.
 func (s *sender) deliver(ctx context.Context, a overview.Assessment) error {
-	if len(a.Survey.Rows) > 0 && a.Survey.Map.Directories == nil { // with them, commands have the scopes that `status` gives
+	// The monitor's survey may lack the list of all directories. With that list, the commands in the message have the
+	// same scopes as those that `status` prints.
+	if len(a.Survey.Rows) > 0 && a.Survey.Map.Directories == nil {
 		a.Survey.Map.Directories = s.of.directories(ctx)
 		s.view.find(a)
 	}
@@ -134,6 +145,8 @@ func (s *sender) deliver(ctx context.Context, a overview.Assessment) error {
 	return nil
 }
 
+// recordFailure counts a failed attempt to send in the receiver's record. That delays the next attempt, and passes it
+// to the next notifier if there are several.
 func (s *sender) recordFailure(ctx context.Context, err error, at time.Time) {
 	if ctx.Err() != nil {
 		return // the process stops
@@ -155,7 +168,8 @@ func (s *sender) write(r record) {
 	s.adopt(r)
 }
 
-// adopt makes a record the current one, and sets the time of the next attempt by its failures.
+// adopt makes r the current record of what the receiver has been told. If r has a new count of failed attempts, adopt
+// schedules the next attempt, with a delay that grows with that count.
 func (s *sender) adopt(r record) {
 	old := s.record.Swap(&r)
 	if r.Failures == 0 {
@@ -165,7 +179,9 @@ func (s *sender) adopt(r record) {
 	}
 }
 
-// merge notes which notifiers have the receiver, and adopts the newest of their records.
+// merge processes the replies of the site's notifiers, each of which lists its receivers. It notes which notifiers
+// serve the same receiver as this sender, and forgets those that have long been silent. If one of them has a newer
+// record of what the receiver has been told, merge adopts that record.
 func (s *sender) merge(nodes []api.NodeReceivers) {
 	for _, n := range nodes {
 		for _, other := range n.Receivers {
@@ -184,8 +200,9 @@ func (s *sender) merge(nodes []api.NodeReceivers) {
 	maps.DeleteFunc(s.peers, func(_ string, p peer) bool { return s.view.watched-p.heard > peerTimeout })
 }
 
-// hasTurn reports whether this notifier is the record's writer. The notifiers are in the order of their start, and each
-// failed attempt passes the turn to the next.
+// hasTurn reports whether this notifier is the one that sends to the receiver and updates its record now. The notifiers
+// that have the receiver are ordered by their start time. The oldest has the turn, and each failed attempt passes the
+// turn to the next.
 func (s *sender) hasTurn() bool {
 	order := slices.SortedFunc(maps.Values(s.peers), func(a, b peer) int {
 		return cmp.Or(cmp.Compare(a.started, b.started), cmp.Compare(a.node, b.node))
@@ -194,6 +211,8 @@ func (s *sender) hasTurn() bool {
 	return order[turn].node == s.node
 }
 
+// load initializes the sender, and reads from its file the record of what the receiver has been told. If the file is
+// missing or unreadable, the record starts empty.
 func (s *sender) load() {
 	var r record
 	if err := readJSON(s.file, &r); err != nil {
@@ -222,7 +241,8 @@ func (s *sender) save() {
 	}
 }
 
-// readJSON leaves the value as it is if there is no such file.
+// readJSON decodes a JSON file into the value that into points to. If the file does not exist, it leaves the value
+// unchanged and returns nil.
 func readJSON(file string, into any) error {
 	text, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {

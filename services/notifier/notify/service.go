@@ -81,7 +81,8 @@ func (s *Service) Observe(a overview.Assessment) {
 	s.assessed.Notify()
 }
 
-// Run sends, and answers requests, until ctx ends. It reads the files of receivers again after each assessment.
+// Run sends messages and heartbeats to the configured receivers, and answers requests about them, until ctx ends. After
+// each assessment of the site, it reads the files that list the receivers again, so that a change needs no restart.
 func (s *Service) Run(ctx context.Context) error {
 	defer func() {
 		for _, r := range s.workers() {
@@ -112,8 +113,9 @@ func (s *Service) Run(ctx context.Context) error {
 	}
 }
 
-// list serves [api.NotifyList]. Unless a notifier asks, it reads the files first, so that `notify test` uses a file that has
-// just been corrected.
+// list serves [api.NotifyList], which returns this node's receivers. For a person's command, it first has the files
+// that list the receivers read again, so that `notify test` uses a file that has just been corrected. It skips that for
+// the requests of other notifiers, which set Records.
 func (s *Service) list(ctx context.Context, request api.NotifyListRequest) (api.NodeReceivers, error) {
 	if !request.Records {
 		ctx, cancel := context.WithTimeout(ctx, readTimeout)

@@ -47,8 +47,10 @@ func aspectOf(values ...any) aspect {
 	return aspect(strconv.FormatUint(xxhash.Sum64String(fmt.Sprintln(values...)), 36))
 }
 
-// aspectsOf returns the reasons of a finding, and the pools of which it affects a whole side. Each further warning about
-// its subject, as for the next service of a node, counts too.
+// aspectsOf returns the aspects of a problem: hashes of the ways in which it holds. An aspect that a receiver has not
+// been told about causes another message. Each distinct reason of a warning is an aspect. So is each pool in which the
+// problem affects all primaries or all replicas. If the problem has a subject, such as a node, each further warning
+// about that subject is an aspect too, as when another service of the node fails.
 func aspectsOf(f finding, s overview.Survey) (all []aspect) {
 	var warnings []overview.Warning
 	var directories []string
@@ -76,7 +78,8 @@ type sign struct {
 	aspect aspect
 }
 
-// findingsOf groups the causes that need attention, the worst first.
+// findingsOf returns the problems of an assessment that people are told about, the worst first. Causes with the same
+// condition and subject form one problem, a finding. Causes that are merely informational are left out.
 func findingsOf(a overview.Assessment) (all []finding) {
 	at := map[key]int{}
 	for _, c := range a.Survey.Causes(a.Warnings) {
@@ -98,7 +101,9 @@ func findingsOf(a overview.Assessment) (all []finding) {
 
 func (f finding) critical() bool { return f.causes[0].Rank.Critical() }
 
-// delay returns how long the finding must hold before it is told. The warning that gives it its severity decides.
+// delay returns how long the problem must hold before a message reports it. That is beginMargin longer than the
+// Prometheus alert of its condition waits. If the problem has warnings of several conditions, the warning that gives it
+// its severity decides.
 func (f finding) delay() time.Duration {
 	c := f.causes[0]
 	all := slices.Concat(c.Warnings, c.Consequences)
@@ -106,7 +111,8 @@ func (f finding) delay() time.Duration {
 	return all[worst].Condition.Row().For + beginMargin
 }
 
-// directories returns the directory of each warning once, and "" for a warning about another subject.
+// directories returns the sorted names of the directories that the problem's warnings are about. The list includes ""
+// if a warning is not about a directory, so it is never empty.
 func (f finding) directories() (names []string) {
 	for _, c := range f.causes {
 		for _, w := range c.Warnings {
@@ -140,10 +146,12 @@ type view struct {
 	seen map[key]time.Time
 }
 
-// observe records an assessment.
+// observe updates the view with a new assessment of the site: which problems (findings) hold now, and for how long each
+// has held. entries are the problems in the receiver's record. For each open entry without a finding, observe counts
+// how long it has provably been absent.
 func (v *view) observe(a overview.Assessment, entries []entry) {
 	step := a.At.Sub(v.at)
-	if step > gapMax {
+	if step > gapMax { // this is the first assessment, or the process was paused: the time in between does not count
 		step = 0
 	}
 	v.at = a.At
@@ -190,7 +198,8 @@ func (v *view) observe(a overview.Assessment, entries []entry) {
 	v.seen = v.seenAfter(a, entries)
 }
 
-// seenAfter returns what [view.seen] is after an assessment.
+// seenAfter returns, for each problem in a receiver's record, when an assessment last had a warning for it, taking the
+// new assessment a into account. The result is the next value of [view.seen].
 func (v *view) seenAfter(a overview.Assessment, entries []entry) map[key]time.Time {
 	seen := map[key]time.Time{}
 	for _, e := range entries {
@@ -202,8 +211,9 @@ func (v *view) seenAfter(a overview.Assessment, entries []entry) map[key]time.Ti
 	return seen
 }
 
-// absence returns for how long an open entry has not held. The time before a restart counts only once this notifier has
-// enough evidence of its own.
+// absence returns for how long the problem of an open entry has provably been absent. The entry may record an earlier
+// start of that absence, from before this notifier started. That earlier time counts only once this notifier has itself
+// seen the problem absent for a short while.
 func (v *view) absence(e entry) time.Duration {
 	own := v.absent[e.key]
 	if e.Gone.IsZero() || own < endDelay(0)-beginMargin {
@@ -212,8 +222,10 @@ func (v *view) absence(e entry) time.Duration {
 	return max(own, v.at.Sub(e.Gone))
 }
 
-// find sets the findings of an assessment, but for two. The receiver learns of its own failure from the summary. The error of
-// a heartbeat that is held back may be long outdated.
+// find sets the view's findings, the problems to tell this receiver about, from an assessment. It leaves out two
+// problems. One is that messages to this very receiver fail, which the receiver learns from the summary that it gets
+// once they work again. The other is a failing heartbeat while the heartbeat is deliberately not being called, because
+// its last error may be long outdated.
 func (v *view) find(a overview.Assessment) {
 	v.survey = a.Survey
 	v.findings = slices.DeleteFunc(findingsOf(a), func(f finding) bool {

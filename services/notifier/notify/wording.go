@@ -18,7 +18,8 @@ type wording struct{ headline, explanation string }
 // otherSite stands for the peer in a headline.
 const otherSite = "PEER"
 
-// headline says in a few words what has happened, and to what.
+// headline returns a few words for a message that say what has happened, and to which guests, directories, node or
+// site.
 func headline(c overview.Cause, s overview.Survey) string {
 	text := wordingOf(c).headline
 	subject := c.What
@@ -40,7 +41,8 @@ func headline(c overview.Cause, s overview.Survey) string {
 
 func explanation(c overview.Cause) string { return wordingOf(c).explanation }
 
-// isTechnical reports whether the warnings of a condition have positions or IDs. A message then ends with their text.
+// isTechnical reports whether the warnings of a condition contain journal positions or IDs. A message puts such a
+// warning's text last, as details, instead of presenting it as the cause.
 func isTechnical(c condition.Name) bool {
 	return slices.Contains([]condition.Name{
 		condition.SplitBrain, condition.ImageQuarantined, condition.WritesStranded, condition.BackupDamaged, condition.WritesLost,

@@ -27,7 +27,8 @@ func (w wanted) equal(other wanted) bool {
 	return w.Equal(other.Receiver) && w.problem == other.problem
 }
 
-// read reads the files of both flags again.
+// read returns the receivers that --notify and --heartbeat ask for now, after reading the files that those flags name
+// again. A value that cannot be used is returned too, with its problem.
 func (c Config) read() (all []wanted) {
 	add := func(list *receiver.List, isHeartbeat bool) {
 		receivers, problems := list.Read()
@@ -59,7 +60,9 @@ func (s *Service) workers() []*running {
 	return nil
 }
 
-// reconcile makes the workers those that the flags ask for now. It does not disturb a worker whose URL is unchanged.
+// reconcile starts and stops workers, so that there is one for each receiver that --notify and --heartbeat name now. It
+// does not disturb a worker whose URL is unchanged. If a worker cannot be started, reconcile goes on with the others,
+// and returns that error.
 func (s *Service) reconcile(ctx context.Context) (failure error) {
 	all := s.deps.Config.read()
 	before := s.workers()
@@ -84,7 +87,9 @@ func (s *Service) reconcile(ctx context.Context) (failure error) {
 	return failure
 }
 
-// newWorker returns a worker that shares its login with any of the others that has the same.
+// newWorker returns the worker for a receiver, without starting it. It sends messages or calls a heartbeat, or only
+// reports the error if the receiver's configuration is unusable. If one of the other workers has the same user and
+// password, both share one count of refused logins.
 func (s *Service) newWorker(w wanted, others []*running) *running {
 	node := s.deps.Node
 	log := s.deps.Log.With("receiver", w.Name)

@@ -44,8 +44,9 @@ func (e Endpoint) String() string { return e.Name + " at " + e.Host }
 
 const nameDigits = 16
 
-// ParseEndpoint validates a URL. It requires https unless private addresses are allowed: a message has no secret, but
-// an eavesdropper could read its content.
+// ParseEndpoint validates the URL of a webhook. Unless allowPrivate is set, it refuses an IP address that is not
+// public, and requires https. A delivery contains no credentials, but with plain http an eavesdropper could read the
+// site's events.
 func ParseEndpoint(raw string, allowPrivate bool) (Endpoint, error) {
 	u, err := url.Parse(raw)
 	switch {

@@ -75,9 +75,10 @@ type Attempts struct {
 	Running  time.Duration // since this notifier started
 }
 
-// ageOf returns how long ago an event was stored. The clock may have been stepped since this process started, before or
-// after the event: wall is its current reading, and steady what it would read without the step. ageOf uses the one that
-// gives a non-negative age, or the shorter age if both do.
+// ageOf returns how long ago an event was stored, allowing for a jump of the system clock since this process started.
+// wall is the clock's present reading, and steady is what it would read without the jump. It is not known whether the
+// jump came before or after the event was stored. So ageOf uses the reading that gives a non-negative age, or the
+// shorter age if both readings do.
 func ageOf(stored, wall, steady time.Time) time.Duration {
 	byWall := wall.Sub(stored)
 	bySteady := steady.Sub(stored)
@@ -87,9 +88,10 @@ func ageOf(stored, wall, steady time.Time) time.Duration {
 	return byWall
 }
 
-// retryPeriod returns for how long delivery of an event has been attempted, not counting clock steps or time without a
-// running notifier. That is this notifier's running time or, if longer, the sum of the retry delays, some of which
-// earlier notifiers may have waited. It never exceeds the event's age.
+// retryPeriod estimates for how long the delivery of an event has been attempted. The event's age would overstate that,
+// because it includes jumps of the clock and times in which no notifier ran. So the estimate is this notifier's running
+// time or, if that is longer, the sum of the retry delays so far, some of which earlier notifiers may have waited. It
+// never exceeds the event's age, if that is known.
 func (p Policy) retryPeriod(t Attempts) time.Duration {
 	waited := time.Duration(0)
 	for n := uint64(1); n < t.Tries && waited < p.GiveUp; n++ {
@@ -107,9 +109,10 @@ func (p Policy) delay(n uint64) time.Duration {
 	return wait.Delay(p.First, p.Last, int(min(doublings, math.MaxInt32)))
 }
 
-// Decide returns the action after an attempt, and the delay before the next one. jitter, from 0 to 1, scales the delay
-// to between half and all of its doubled value, to spread the endpoints' retries. A delay never extends past the
-// give-up time, so that the last attempt happens then.
+// Decide returns what to do after an attempt to deliver an event to a webhook and, for a retry, how long to wait. The
+// delay doubles with each attempt. jitter, from 0 to 1, then scales it to between half and all of that value, so that
+// the retries of different endpoints do not coincide. A delay never extends past the time at which the event is given
+// up, so that the last attempt happens at that time.
 func (p Policy) Decide(o Outcome, t Attempts, jitter float64) (Step, time.Duration) {
 	age := p.retryPeriod(t)
 	refusedTooOften := o.Refused() && t.Refusals >= p.Refusals

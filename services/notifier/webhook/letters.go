@@ -42,7 +42,8 @@ func newLetters() *letters {
 	return &letters{known: make(chan struct{}), dead: map[letterKey]deadLetter{}}
 }
 
-// follow folds the stream until ctx ends.
+// follow keeps the set of dead letters, the events whose delivery was given up, in step with the stream DELIVERIES
+// until ctx ends.
 func (l *letters) follow(ctx context.Context, b *bus.Bus, log *slog.Logger, m *metrics) {
 	caughtUp := sync.OnceFunc(func() { close(l.known) })
 	evolve := func(seq uint64, fact events.Fact) error {
@@ -128,7 +129,8 @@ func apiDeadLetter(d deadLetter) api.DeadLetter {
 	}
 }
 
-// retry resends dead letters. Of concurrent requests for the same letter, only one takes effect.
+// retry queues the selected dead letters, the events whose delivery was given up, to be sent again, and returns them.
+// If concurrent requests select the same letter, only one of them takes effect.
 func (s *Service) retry(ctx context.Context, r api.Letters) ([]api.DeadLetter, error) {
 	return s.resolveLetters(ctx, r, func(d deadLetter) (events.Fact, error) {
 		if !s.configured(d.Webhook) {
@@ -152,8 +154,9 @@ func (s *Service) discard(ctx context.Context, r api.Letters) ([]api.DeadLetter,
 	})
 }
 
-// resolveLetters calls factFor on each selected dead letter, and publishes the fact unless it is nil. It returns the
-// letters whose fact was stored.
+// resolveLetters resends or discards the dead letters that r selects, which are events whose delivery was given up. For
+// each letter, it publishes the fact that factFor returns, or skips the letter if that fact is nil. It returns the
+// letters whose fact was stored. In r, an empty Webhook selects all webhooks, and a zero Sequence selects all events.
 func (s *Service) resolveLetters(
 	ctx context.Context, r api.Letters, factFor func(deadLetter) (events.Fact, error),
 ) ([]api.DeadLetter, error) {

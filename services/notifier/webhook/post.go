@@ -26,7 +26,8 @@ const (
 	headerBytesMax   = 64 << 10
 )
 
-// newClient returns a client that connects only to addresses that pass the address check.
+// newClient returns the HTTP client for deliveries to webhooks. It uses no proxy and follows no redirect. Unless
+// allowPrivate is set, it connects only to public addresses.
 func newClient(allowPrivate bool, connectTimeout time.Duration) *http.Client {
 	dialer := &net.Dialer{Timeout: connectTimeout}
 	if !allowPrivate {

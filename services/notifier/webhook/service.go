@@ -59,7 +59,8 @@ func New(d Deps) *Service {
 	return s
 }
 
-// addEndpoint creates the two workers of an endpoint.
+// addEndpoint creates the two workers of a webhook. One delivers new lifecycle events. The other delivers the dead
+// letters, events whose delivery was given up, that an operator has asked to send again.
 func (s *Service) addEndpoint(e Endpoint, client *http.Client, secrets []Secret) {
 	p := &poster{client: client, endpoint: e, secrets: secrets, agent: "tidemark", timeout: s.timeouts.Attempt}
 	consumer := func(name, filter string) bus.DurableConfig {

@@ -95,7 +95,8 @@ func (w *worker) handle(ctx context.Context, d *bus.Delivery) error {
 	return w.finishAttempt(ctx, d, l, outcome)
 }
 
-// decode decodes a message, and reports whether it must be delivered.
+// decode returns the lifecycle event in a message of the worker's stream, which is either a new event or one that an
+// operator has asked to send again. It returns false if the message is unreadable or has nothing to deliver.
 func (w *worker) decode(d *bus.Delivery) (letter, bool) {
 	fact, err := events.Unmarshal(d.Data)
 	if err != nil {
@@ -117,8 +118,10 @@ func (w *worker) attempt(ctx context.Context, d *bus.Delivery, id string, body [
 	return o
 }
 
-// whileAssigned prevents the redelivery of a message while f runs. Retry delays are also waited out here, because the
-// server would time them by the wall clock, and extend them if that is set back.
+// whileAssigned runs f, and meanwhile keeps telling the NATS server that the message d is being worked on, so that the
+// server does not deliver d again. The worker also sleeps through its retry delays in this way, instead of asking the
+// server for a delayed redelivery. The server would time that delay by the wall clock, and so wait longer if the clock
+// were set back.
 func (w *worker) whileAssigned(ctx context.Context, d *bus.Delivery, f func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -193,7 +196,8 @@ func (w *worker) recordOutcome(o Outcome, step Step) {
 
 func (w *worker) labels() []string { return []string{w.endpoint.Name, w.endpoint.Host} }
 
-// abandon turns an event into a dead letter.
+// abandon gives up the delivery of an event, and stores the event as a dead letter, which an operator can send again or
+// discard.
 func (w *worker) abandon(ctx context.Context, tries uint64, l letter, o Outcome) error {
 	dead := &events.LetterDied{
 		Webhook: w.endpoint.Name, Host: w.endpoint.Host, Sequence: l.sequence, Turn: l.event,

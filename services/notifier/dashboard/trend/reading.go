@@ -21,7 +21,8 @@ type Reading struct {
 // counter names a host's count of logged bytes, which starts again with its process.
 type counter struct{ node, service, incarnation string }
 
-// Read takes the values from a survey, which may be brief.
+// Read takes from a survey of the site the values that the graphs need: the worst lag of a replica, the least free
+// space of a node, and how many bytes each service has logged so far. A brief survey is enough.
 func Read(s overview.Survey) Reading {
 	r := Reading{at: s.At.UnixMilli(), lag: math.NaN(), free: math.NaN(), logged: map[counter]float64{}}
 	if replicas := overview.TotalProtection(s.Protection()).Replica; replicas.Have > 0 {
@@ -42,7 +43,8 @@ func Read(s overview.Survey) Reading {
 	return r
 }
 
-// Since returns the sample for the time since an earlier reading, or false if that time is a gap.
+// Since returns the graphs' sample for the time from an earlier reading to r. It returns false if the readings are out
+// of order or more than [PauseMax] apart, which leaves a gap in the graphs.
 func (r Reading) Since(earlier Reading) (Sample, bool) {
 	if r.at <= earlier.at || r.at-earlier.at > PauseMax.Milliseconds() {
 		return Sample{}, false
@@ -56,8 +58,9 @@ func (r Reading) Since(earlier Reading) (Sample, bool) {
 	return Sample{From: earlier.at, To: r.at, Values: values}, true
 }
 
-// rate returns the bytes per second of all hosts of a service. It is NaN unless each has given its count both times,
-// because a part of the sum would look like a drop.
+// rate returns how many bytes per second a service has logged on all nodes together, between an earlier reading and r.
+// The result is NaN unless every instance of the service has reported its byte count in both readings, because a
+// partial sum would look like a drop in the rate.
 func (r Reading) rate(earlier Reading, service string) float64 {
 	sum := 0.0
 	for c, bytes := range r.logged {

@@ -63,7 +63,8 @@ func (s *Sample) extend(next Sample) {
 // Day is a list of samples that do not overlap, the oldest first. No method modifies it.
 type Day []Sample
 
-// With returns the day with a new last sample. After the clock was set back, that replaces the samples of the future.
+// With returns a copy of the day with s as its last sample. It drops the expired samples, and merges older samples into
+// longer ones. It also drops the samples that end after s begins, which exist if the clock was set back.
 func (d Day) With(s Sample) Day {
 	d = slices.DeleteFunc(slices.Clone(d), func(old Sample) bool {
 		inFuture := old.To > s.From
@@ -88,7 +89,8 @@ func resolution(age time.Duration) time.Duration {
 	return time.Millisecond
 }
 
-// Between returns the samples of a period, cut to it, and merged to one for each step.
+// Between returns the samples between two times, for drawing. A sample that reaches beyond either time is cut off
+// there. Adjacent samples are merged, so that each covers about the duration step.
 func (d Day) Between(from, to time.Time, step time.Duration) (within Day) {
 	for _, s := range d {
 		s.From = max(s.From, from.UnixMilli())
@@ -100,7 +102,8 @@ func (d Day) Between(from, to time.Time, step time.Duration) (within Day) {
 	return within.merge(func(Sample) time.Duration { return step })
 }
 
-// merge joins the adjacent samples that begin in the same step of the clock.
+// merge returns the day with fewer, longer samples. It divides time into intervals whose length stepOf returns for each
+// sample, and joins consecutive samples that begin in the same interval. It never joins samples across a gap.
 func (d Day) merge(stepOf func(Sample) time.Duration) Day {
 	merged := make(Day, 0, len(d))
 	for _, s := range d {

@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 )
 
-// currentAuthorities returns the authorities that this host trusts now. [x509.SystemCertPool] has those that it trusted when
-// the process first asked.
+// currentAuthorities reads the certificate authorities that this host trusts now. [x509.SystemCertPool] would not do,
+// because it caches the authorities at its first call, and so misses any that were added later.
 func currentAuthorities() *x509.CertPool {
 	files := []string{"/etc/ssl/ca-bundle.pem", "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem", "/etc/ssl/cert.pem"}
 	if file := os.Getenv("SSL_CERT_FILE"); file != "" {

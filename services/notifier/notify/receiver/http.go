@@ -21,6 +21,7 @@ const responseBytesMax = 64 << 10
 // endpoint is an http or https URL.
 type endpoint struct{ url *url.URL }
 
+// ntfy posts a message to a topic of the push service ntfy, shortened to that service's limit.
 func (e endpoint) ntfy(ctx context.Context, m Message, authorities *x509.CertPool) error {
 	m = ntfyLimit().fit(m)
 	// ntfy decodes RFC 2047 in any header, so the title is encoded once, and must not look encoded before.
@@ -35,8 +36,9 @@ func (e endpoint) ntfy(ctx context.Context, m Message, authorities *x509.CertPoo
 
 func withoutEncodedWords(title string) string { return strings.ReplaceAll(title, "=?", "= ?") }
 
-// chatText returns a code block, in which chats format nothing and mention no user. The && of a command is not escaped: it
-// means nothing to Slack, and other receivers would show the escapes.
+// chatText returns a message as a code block for a chat such as Slack. Inside a code block, a chat applies no
+// formatting and notifies no mentioned user. The characters that Slack treats specially are escaped, except for the &&
+// between two commands. Slack does not need that escaped, and other chats would show the escapes as they are.
 func chatText(m Message) string {
 	escape := strings.NewReplacer(" && ", " && ", "&", "&amp;", "<", "&lt;", ">", "&gt;", "``", "`\u200b`\u200b")
 	return "```\n" + escape.Replace(m.Title+"\n\n"+m.Body) + "\n```"
@@ -60,8 +62,9 @@ func (e endpoint) ping(ctx context.Context, _ Message, authorities *x509.CertPoo
 	return err
 }
 
-// call sends one request, and returns the body of its answer. It follows no redirect, because a login page would then count
-// as success.
+// call sends one HTTP request to the endpoint, and returns the body of the response. Any status but 2xx is an error. It
+// follows no redirect, because a redirect to a login page would then count as success. If authorities is nil, the
+// system's certificate authorities are trusted.
 func (e endpoint) call(
 	ctx context.Context, authorities *x509.CertPool, method string, header http.Header, body string,
 ) (answer string, err error) {

@@ -41,7 +41,8 @@ func chatLimit(host string) limit {
 	return l
 }
 
-// fit returns the message as the service gets it.
+// fit returns the message shortened to the size limit of a service. A test message is padded with spaces up to that
+// limit.
 func (l limit) fit(m Message) Message {
 	m.Title = shortenProse(m.Title, titleRunesMax)
 	fits := func(paragraphs ...string) bool {
@@ -50,14 +51,17 @@ func (l limit) fit(m Message) Message {
 	paragraphs := shorten(strings.Split(m.Body, "\n\n"), fits)
 	m.Body = strings.Join(paragraphs, "\n\n")
 	if m.Test {
-		// A test must fail wherever the longest message would. Services count spaces inside the text, and show none of these.
+		// A test must fail wherever the longest real message would. The padding follows the first paragraph, because
+		// services count spaces inside the text, and do not show them at the end of a line.
 		paragraphs[0] += strings.Repeat(" ", max(l.most-l.size(m), 0))
 		m.Body = strings.Join(paragraphs, "\n\n")
 	}
 	return m
 }
 
-// shorten leaves out paragraphs from the end, but keeps the footer. If that is not enough, it shortens the first one.
+// shorten reduces the paragraphs of a message until fits accepts them. It always keeps the last paragraph, which is the
+// footer. It leaves out the other paragraphs from the end, and adds a note that says so. If even the first paragraph
+// alone is too long, it shortens that paragraph.
 func shorten(all []string, fits func(...string) bool) []string {
 	if fits(all...) {
 		return all
@@ -80,7 +84,9 @@ func shorten(all []string, fits func(...string) bool) []string {
 	return with(shortenParagraph(all[0], func(first string) bool { return fits(with(first)...) }))
 }
 
-// shortenParagraph shortens the prose, and then leaves out lines from the end. So no command stays without those before it.
+// shortenParagraph returns a version of a message's paragraph that fits accepts. It first cuts the lines of prose
+// shorter, and then leaves out lines from the end. A command is never cut. Because lines go only from the end, no
+// command remains without the commands that must run before it.
 func shortenParagraph(paragraph string, fits func(string) bool) string {
 	lines := strings.Split(paragraph, "\n")
 	for n := len(lines); n > 0; n-- {
@@ -107,7 +113,9 @@ func shortenParagraph(paragraph string, fits func(string) bool) string {
 
 func isCommand(line string) bool { return strings.HasPrefix(line, "  ") }
 
-// shortenProse cuts a line after a word, and before any command that it quotes.
+// shortenProse cuts a line that is longer than width characters at the end of a word, and appends an ellipsis. If the
+// line quotes a command, the cut comes before that command, so that no partial command remains. A line that is itself a
+// command is not cut.
 func shortenProse(line string, width int) string {
 	runes := []rune(line)
 	if len(runes) <= width || isCommand(line) {

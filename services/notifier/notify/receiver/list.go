@@ -39,7 +39,9 @@ type Problem struct {
 	Err      error
 }
 
-// NewList returns the list of a flag, such as "--notify". It refuses a wrong URL, but reads no file.
+// NewList returns the list of receivers for the values of a flag, such as "--notify". Each value is a URL, which parse
+// turns into receivers, or @FILE for a file of URLs. NewList fails if a URL that is given directly is wrong. It reads
+// no file; [List.Read] does that.
 func NewList(flag string, values []string, parse func(string) ([]Receiver, error)) (*List, error) {
 	l := &List{flag: flag, parse: parse}
 	urls := &List{flag: flag, parse: parse}
@@ -55,13 +57,16 @@ func NewList(flag string, values []string, parse func(string) ([]Receiver, error
 	return l, nil
 }
 
-// isFile reports whether a value is @FILE. A URL with @ before it does not count, because errors show the name of a file.
+// isFile reports whether a flag's value has the form @FILE. A URL with an @ mistakenly put before it does not count as
+// a file. Errors show the names of files, and so would reveal the secrets in that URL.
 func isFile(value string) bool {
 	return strings.HasPrefix(value, "@") && !strings.Contains(value, ":/")
 }
 
-// Read reads the files again, and returns the good receivers, whose IDs and names differ. A file that has lost all its
-// receivers keeps the earlier ones, so that they learn of it. A nil list is empty. Read is not for concurrent use.
+// Read reads the list's files again, and returns all usable receivers, each with a unique ID and name. problems has an
+// entry for each value of the flag that is wrong in whole or in part. If a file no longer yields any receiver, its
+// earlier receivers are kept, so that they can be told about that problem. A nil list is empty. Read is not for
+// concurrent use.
 func (l *List) Read() (all []Receiver, problems []Problem) {
 	if l == nil {
 		return nil, nil
@@ -96,7 +101,8 @@ func (l *List) Read() (all []Receiver, problems []Problem) {
 	return all, problems
 }
 
-// read parses the source's URL, or reads its file again.
+// read updates the receivers and the error of one value of a flag, by parsing its URL or by reading its file again. If
+// a file yields no receiver, the earlier receivers are kept.
 func (s *source) read(parse func(string) ([]Receiver, error)) {
 	if s.final {
 		return

@@ -61,7 +61,9 @@ func parseMail(u *url.URL) (all []Receiver, _ error) {
 	return all, nil
 }
 
-// send shortens nothing, because mail servers take megabytes.
+// send makes one attempt to send a message by e-mail. Unlike the other kinds of receivers, it does not shorten the
+// message, because mail servers accept megabytes. If authorities is nil, the system's certificate authorities are
+// trusted.
 func (m mailbox) send(ctx context.Context, text Message, authorities *x509.CertPool) error {
 	ctx, cancel := context.WithCancel(ctx) // closes the connection
 	defer cancel()
@@ -92,9 +94,10 @@ func (m mailbox) send(ctx context.Context, text Message, authorities *x509.CertP
 	return nil
 }
 
-// checksCertificate reports whether the server's certificate must be valid. A password leaves this host only over TLS with
-// a valid certificate. Without a password, smtp:// may send plain text, so it encrypts if it can, as mail servers do among
-// themselves: most relays have signed their own certificate, and none has one for 127.0.0.1.
+// checksCertificate reports whether the mail server's TLS certificate must be valid. It must for smtps://, and whenever
+// a password would leave this host. In the other cases, smtp:// is allowed to send plain text, so it encrypts if it can
+// without checking the certificate, as mail servers do among themselves. A check would usually fail there: most relays
+// have a self-signed certificate, and no relay has a certificate for 127.0.0.1.
 func (m mailbox) checksCertificate() bool {
 	return m.url.Scheme == "smtps" || (m.url.User != nil && !isLoopback(m.url))
 }
@@ -141,7 +144,9 @@ func (m mailbox) options(ctx context.Context, auth smtp.Auth, authorities *x509.
 	return options
 }
 
-// onlyLoopback keeps a password on this host if a resolver gives another address for localhost.
+// onlyLoopback is a [net.Dialer.Control] that refuses any address outside this host. A password for a mail server at
+// localhost may be sent without verified TLS, so it must not go elsewhere if a resolver gives another address for that
+// name.
 func onlyLoopback(_, address string, _ syscall.RawConn) error {
 	if to, err := netip.ParseAddrPort(address); err != nil || !to.Addr().IsLoopback() {
 		return fmt.Errorf("%s is not on this host: write 127.0.0.1", address)
@@ -155,8 +160,9 @@ type login struct {
 	url *url.URL
 }
 
-// isRefusedBy reports whether the error of a dial is a permanent answer to the login, such as 535. A code from 400 to 499
-// says that the server could not check it.
+// isRefusedBy reports whether err, from connecting to a mail server, is a permanent refusal of the login: an SMTP code
+// of 500 or more, such as 535, after authentication has begun. A code from 400 to 499 only means that the server could
+// not check the login.
 func (l *login) isRefusedBy(err error) bool {
 	const permanent = 500
 	answer, answered := errors.AsType[*textproto.Error](err)

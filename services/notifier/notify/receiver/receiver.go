@@ -147,8 +147,9 @@ func parseURL(raw string) (*url.URL, error) {
 	return u, nil
 }
 
-// hasUnescapedPassword reports whether a character of a password seems to have ended the URL's host early. Part of the password
-// would then be shown as a host or a port.
+// hasUnescapedPassword reports whether a URL seems to have a password with an unescaped character, such as / or #. The
+// parser ends the host at such a character, so a part of the password would be taken for the host or the port, and be
+// shown in names and errors.
 func hasUnescapedPassword(u *url.URL) bool {
 	hasPortOrUser := u.Port() != "" || u.User != nil
 	return u.Fragment != "" || (hasPortOrUser && strings.Contains(u.Path, "@"))
@@ -176,7 +177,8 @@ func hash(text string) string {
 	return hex.EncodeToString(sum[:4])
 }
 
-// newReceiver returns the receiver of a URL, or that of one of its recipients.
+// newReceiver returns the receiver for a URL, which delivers each message by calling send. kind is the first word of
+// its name, such as "ntfy". recipient is empty, except for a mail URL, where each address is a receiver of its own.
 func newReceiver(kind string, u *url.URL, recipient string, send attempt) Receiver {
 	own := *u
 	if recipient != "" {
@@ -190,7 +192,8 @@ func newReceiver(kind string, u *url.URL, recipient string, send attempt) Receiv
 	r.Send = func(ctx context.Context, m Message) error {
 		m.Title = OneLine(m.Title)
 		err := send(ctx, m, nil)
-		// Nothing has been sent after such an error, and this host may trust more authorities by now.
+		// If the certificate was rejected, nothing has been sent. Try again with the certificate authorities read afresh,
+		// because the host may trust more of them than when this process started.
 		if errors.As(err, new(*tls.CertificateVerificationError)) {
 			err = send(ctx, m, currentAuthorities())
 		}
@@ -199,7 +202,8 @@ func newReceiver(kind string, u *url.URL, recipient string, send attempt) Receiv
 	return r
 }
 
-// explain returns the error of an attempt for a person.
+// explain turns the error of an attempt to send to the URL u into a short line for a person, without the URL's secrets.
+// A refused login remains recognizable by [IsRefused]. It returns nil for nil.
 func explain(ctx context.Context, u *url.URL, err error) error {
 	if err == nil {
 		return nil
@@ -216,7 +220,8 @@ func explain(ctx context.Context, u *url.URL, err error) error {
 	return errors.New(text)
 }
 
-// withoutSecrets cleans an error, which may quote a server that repeats what it got.
+// withoutSecrets returns the text of an error with the path, query and password of the URL u masked. An error may
+// contain those secrets because it quotes a server's answer, and a server may repeat what it has received.
 func withoutSecrets(u *url.URL, text string) string {
 	secrets := []string{u.EscapedPath(), u.RawQuery}
 	if password, _ := u.User.Password(); password != "" {
