@@ -179,8 +179,8 @@ func (d directory) refuseRestore(live domain, r record.Record, p *permits) error
 }
 
 // refuseLosses fails if a client has lost writes to one of the guest's disks, or was evicted from it, unless another
-// client has taken that disk over since. Saving the guest closes its disks, which clears the loss and the I/O errors
-// that it causes. The restored guest would then go on with caches that do not match the disk.
+// client has taken that disk over since. Saving the guest disconnects it from its disks, which can end the loss and
+// the I/O errors that it causes. The restored guest would then go on with caches that do not match the disk.
 func (d directory) refuseLosses(live domain, clients []api.KnownClient) error {
 	for _, k := range live.ownDisks() {
 		image, _ := d.image(k.Source.imageIn(live.label()))

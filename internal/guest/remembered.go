@@ -131,7 +131,8 @@ func (h *hook) startTimeout() time.Duration {
 
 // conclude returns the hook's answer to libvirt for an operation that has ended with err. If waiting may cure err, it
 // stores the start, so that the host's watcher repeats it. If the start needs an operator (h.obstacle), it is stored as
-// failed, so that the watcher reports it. Any other outcome removes the domain's stored start.
+// failed, so that the watcher reports it. Only a start that the watcher could repeat is stored. Any other outcome
+// removes the domain's stored start, except for a successful "restore", which "prepare" follows.
 func (h *hook) conclude(ctx context.Context, operation string, err error) error {
 	d := h.domain
 	if operation == "restore" {

@@ -38,8 +38,8 @@ type queuedStart struct {
 }
 
 // holdsUp reports whether a start that is later in the queue must still wait for s. The later guest has been free to
-// start since laterReady. It waits for up to [orderGrace] for s to become free too, and for up to [slowStart] once
-// libvirt was asked to start s.
+// start since laterReady. It waits for up to [orderGrace] for s to become free too, then for as long as s awaits its
+// own turn, and for up to [slowStart] once libvirt was asked to start s. It never waits for a start that has failed.
 func (s *queuedStart) holdsUp(laterReady, now time.Time) bool {
 	switch {
 	case s.Failed:

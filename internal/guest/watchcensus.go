@@ -43,9 +43,9 @@ type census struct {
 }
 
 // take returns a report for each protected guest of the host, including a guest whose permit is here although its
-// domain is gone or has lost Tidemark's label. So that such guests can be recognized later, it also writes two files
-// for each protected domain: a marker for the hook, and a note of the guest's directory. If those writes fail, as on a
-// full disk, the reports are still complete.
+// domain is gone or has lost Tidemark's label. It leaves out the guests of drills and those on a backup. So that a
+// guest can be recognized without its label, take also writes a marker for the hook and, if the host has a permit, a
+// note of the guest's directory. If those writes fail, as on a full disk, the reports are still complete.
 func (c *census) take(ctx context.Context, domains []watched, troubles []Trouble, now time.Time) ([]sighting, error) {
 	names, err := c.files.List(ctx, permitFolder)
 	if err = vfs.IgnoreMissing(err); err != nil {

@@ -114,7 +114,7 @@ func (r *Runner) wakeShippers(o *opening) {
 // in the background, and the loop receives their results.
 func (s *shipper) run(ctx context.Context) {
 	defer s.close()
-	// Keep the whole journal from being trimmed.
+	// Delay the trimming of the whole journal. The hold applies only while the journal is small.
 	s.opened.Journal.Hold(s.plan.Name, 0) // until the newest backed-up moment is known
 	ticker := time.NewTicker(s.plan.interval())
 	defer ticker.Stop()

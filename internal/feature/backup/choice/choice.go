@@ -166,10 +166,10 @@ func (all backups) ends() backups {
 }
 
 // ranking returns a function that ranks backups in the order in which they were made. The rank comes from a backup's
-// sequence number. A whole backup chooses its number without looking at the moments of continuous backups, so a
-// moment's number can exceed that of a whole backup which was made later. Therefore a moment whose number exceeds that
-// of its history's last whole backup ranks just after that backup. The numbers are doubled to leave room for such
-// ranks.
+// sequence number. A whole backup takes the number after those of the whole backups that are left, and ignores the
+// moments of continuous backups. So a moment's number can exceed that of a later whole backup, even one of a newer
+// directory with the same name. Therefore a moment whose number exceeds that of its own history's last whole backup
+// ranks just after that backup. The numbers are doubled to leave room for such ranks.
 func (all backups) ranking() func(repo.Backup) uint64 {
 	lastWhole := map[string]uint64{}
 	for _, b := range all {

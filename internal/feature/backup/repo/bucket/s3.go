@@ -108,9 +108,7 @@ func isServerURL(u *url.URL) bool {
 }
 
 // newTransport returns the HTTP transport for an S3 service. Its connections fail when they make no progress for
-// [Timeouts].Stall. If c.CA is set, it trusts only those certificate authorities. #onlyS3.RoundTrip sends a request. It
-// turns a status 404 or a listing into an error unless the body looks like a document of S3. A proxy whose service is
-// down can send such answers, and the S3 library would take them to mean that objects are missing.
+// [Timeouts].Stall. If c.CA is set, it trusts only those certificate authorities.
 func newTransport(c Config) (*http.Transport, error) {
 	dialer := net.Dialer{Timeout: c.Timeouts.Stall}
 	t := &http.Transport{
@@ -141,6 +139,8 @@ const documentBytesMax = 8 << 20
 // both.
 type onlyS3 struct{ next http.RoundTripper }
 
+// RoundTrip sends a request. It turns a status 404 or a listing into an error unless the body looks like a document of
+// S3.
 func (t onlyS3) RoundTrip(request *http.Request) (*http.Response, error) {
 	answer, err := t.next.RoundTrip(request)
 	var root string // how the root element of S3's own document begins
@@ -385,7 +385,7 @@ func (s *s3) list(ctx context.Context, prefix string, each func(string, minio.Ob
 }
 
 // listOnce calls each with the objects of one listing, without retries. It sets options.StartAfter to each name, so
-// that a further call continues where this one has failed. #s3.ListSizes implements [repo.Sizer].
+// that a further call continues where this one has failed.
 func (s *s3) listOnce(ctx context.Context, options *minio.ListObjectsOptions, each func(string, minio.ObjectInfo)) error {
 	for object := range s.client.ListObjectsIter(ctx, s.bucket, *options) {
 		if object.Err != nil {

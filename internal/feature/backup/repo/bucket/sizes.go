@@ -10,7 +10,7 @@ import (
 	"github.com/minio/minio-go/v7"
 )
 
-// ListSizes implements [backup.Sizer].
+// ListSizes implements [repo.Sizer].
 func (s *s3) ListSizes(ctx context.Context, prefix string, match func(string) bool, each func(string, uint64)) error {
 	return s.list(ctx, prefix, func(name string, object minio.ObjectInfo) {
 		if match(name) {
