@@ -7,10 +7,11 @@ import (
 	"tidemark/internal/stream/natsd/jsfile"
 )
 
-// checkpointWritten returns when the data of the checkpoint were last written, or zero if the folder cannot tell. The time
-// of the checkpoint would not do: each start adds a claim, and a schedule adds entries while no guest runs.
+// checkpointWritten returns the time of the last write of data that the copy's checkpoint includes, or zero if the data
+// folder does not show that time. The checkpoint's own time is not a reliable substitute, because the journal also
+// grows while no guest writes: each start of an owner adds a claim, and a snapshot schedule adds entries.
 func (s *source) checkpointWritten() events.Instant {
-	last := s.store.LastWritten()
+	last := s.store.LastWritten() // the position of that write
 	tags := s.store.Tags()
 	if len(tags) == 0 {
 		return 0
@@ -23,7 +24,9 @@ func (s *source) checkpointWritten() events.Instant {
 	if at := s.timeInJournal(last); at != 0 {
 		return at
 	}
-	if last > newest.Mark.Position { // the primary that wrote it was still running at the checkpoint
+	// The journal lacks the write. If the write belongs to the newest tag, its primary was still running at the checkpoint,
+	// so the checkpoint's time is used. Otherwise the newest claim has noted the time of the last write before it.
+	if last > newest.Mark.Position {
 		return s.store.Applied().Time
 	}
 	return newest.Note().LastWrite
@@ -31,8 +34,9 @@ func (s *source) checkpointWritten() events.Instant {
 
 var errFound = errors.New("the entry is found")
 
-// timeInJournal returns the time of an entry, or zero if the journal lacks it. A trim keeps the newest writes, but a first
-// sync or a resync brings no entries.
+// timeInJournal returns the time of the journal entry at position p, or zero if this node's journal lacks that entry.
+// Trimming keeps the entries of the newest writes. But a copy that has received a write through a first sync or a
+// resync never had its entry.
 func (s *source) timeInJournal(p events.Position) (at events.Instant) {
 	precedes := func(data []byte) bool {
 		m, err := events.DecodeJournal(data)

@@ -32,7 +32,7 @@ type Request struct {
 // GuestParts returns the parts of a guest's record that can be exported.
 func GuestParts() []string { return []string{"definition", "nvram", "tpm"} }
 
-// Result describes a written file. That is exact unless there are problems.
+// Result describes the file that an export has written. The file's content is exact unless Problems lists a doubt.
 type Result struct {
 	Image
 	File      string   `json:"file"`
@@ -43,7 +43,9 @@ type Result struct {
 	Notes     []string `json:"notes"`           // on what the folder cannot show
 }
 
-// Export writes a file. After an error there is none.
+// Export writes an image, a snapshot, or a part of a guest's record from a stopped node's data folder to a file. It
+// copies the image as of the last checkpoint, and then replays later writes from the journal. Doubts about the content
+// are listed in the result, and are not errors. After an error, no file is left.
 func (f *Folder) Export(ctx context.Context, r Request) (Result, error) {
 	if err := f.checkOutput(r.File); err != nil {
 		return Result{}, err
@@ -88,13 +90,16 @@ type export struct {
 	bad, rewritten, omitted ranges
 }
 
-// result sums the export up. s has the image's name, even if its content is local.
+// result builds the report of a finished export: its counts, its bad ranges, and notes on what may be missing. s is the
+// copy in which the image was looked up. For a local image, that differs from x.from, the second store that holds the
+// content.
 func (x *export) result(s *source, file string) Result {
 	r := Result{
 		File:      file,
 		Replayed:  x.replayed,
 		Unchecked: x.unchecked,
-		// A kill separates blocks from their checksums, but only those that the replay writes again.
+		// If the node was killed, a block that was being written may not match its checksum. The replay writes such blocks
+		// again, so the ranges that it has rewritten do not count as bad.
 		Bad:     x.bad.without(x.rewritten),
 		Omitted: x.omitted.merged(),
 		Notes:   []string{},
@@ -111,7 +116,7 @@ func (x *export) result(s *source, file string) Result {
 			r.Notes = append(r.Notes, text)
 		}
 	}
-	live := x.view.Snapshot == 0
+	live := x.view.Snapshot == 0 // the export is of the image itself, and not of a snapshot
 	note(x.unchecked > 0, quantity.Size(x.unchecked)+" have no checksums, and were not checked")
 	note(x.Time == 0, "the time of the last write is unknown, because the journal here does not have that write")
 	note(live && s.promotedOver() != "", s.promotedOver())
@@ -121,7 +126,8 @@ func (x *export) result(s *source, file string) Result {
 	return r
 }
 
-// copy writes the blocks of the checkpoint, in order, and notes those that are bad or have no checksum.
+// copy passes the image's data, as of the copy's last checkpoint, to write, in ascending order. It records the blocks
+// that are damaged in x.bad, and counts the bytes that have no checksum in x.unchecked.
 func (x *export) copy(ctx context.Context, write func(ctx context.Context, p []byte, off uint64) error) error {
 	reader := x.from.store.Reader()
 	buf := make([]byte, x.objectSize)
@@ -129,8 +135,10 @@ func (x *export) copy(ctx context.Context, write func(ctx context.Context, p []b
 		for i, check := range checks {
 			at := off + uint64(i)*store.BlockSize
 			length := min(store.BlockSize, x.Size-at)
+			// An unproven block is one that no checksum confirms, not even a provisional one.
 			unproven := check.State == store.BlockUnproven && !check.Provisional
-			// A node serves an unproven block that fails its checksum, but it is damaged, or has a part of a lost write.
+			// If such a block does have a checksum, the block fails it. A running node would still serve the block, but it is
+			// either damaged or holds a part of a lost write, so it is reported as bad.
 			failsChecksum := unproven && check.Sum.Valid()
 			if check.State == store.BlockBad || failsChecksum {
 				x.bad.add(at, length)
@@ -160,7 +168,8 @@ type disk interface {
 	PunchHole(off, length int64) error
 }
 
-// replay repeats the image's changes up to the plan's position, and notes the ranges of later ones.
+// replay applies to d the image's writes that the journal has after the checkpoint, up to x.Position. It records the
+// ranges of later writes in x.omitted. It does nothing for a snapshot, or if the journal has no writes to the image.
 func (x *export) replay(ctx context.Context, d disk) error {
 	if x.view.Snapshot != 0 || !x.from.written[x.view.Image] {
 		return nil
@@ -174,7 +183,7 @@ func (x *export) replay(ctx context.Context, d disk) error {
 			x.stop(e.position-1, e.time, "an entry lies beyond the end of the image")
 		default:
 			x.replayed++
-			if len(x.bad) > 0 {
+			if len(x.bad) > 0 { // a damaged range that the replay overwrites is not reported as bad
 				x.rewritten.add(offset, length)
 			}
 			return repeat(d, e.Event, int64(offset), int64(length))
@@ -187,7 +196,7 @@ func (x *export) replay(ctx context.Context, d disk) error {
 	return err
 }
 
-// repeat makes one change of a range.
+// repeat applies one journal event that changes data, such as a write or a discard, to the given range of d.
 func repeat(d disk, event events.Event, offset, length int64) (err error) {
 	var data []byte
 	switch e := event.(type) {
@@ -211,7 +220,9 @@ func repeat(d disk, event events.Event, offset, length int64) (err error) {
 	return err
 }
 
-// guest writes a part of the record that the image holds. The plan's size becomes that of the part.
+// guest exports one part of a protected guest's record, which is stored in an image: its "definition", "nvram" or
+// "tpm". It rebuilds the image in memory, parses the record, and writes the part to target. It sets x.Size to the
+// length of the part.
 func (x *export) guest(ctx context.Context, part string, target *diskfile.Target) error {
 	if x.Size != record.ImageBytes {
 		return fault.New(fault.Corrupt, "%s does not have the size of a guest's record", x.Image.Image)

@@ -37,7 +37,8 @@ type Folder struct {
 	locks     []io.Closer
 }
 
-// Open opens a data folder, unless a node runs on it. The caller must close it.
+// Open opens a node's data folder for reading, and locks it so that no node can start on it. It fails if a node is
+// running on the folder. The caller must close the result.
 func Open(dir string) (*Folder, error) {
 	f := &Folder{node: site.Node{Data: dir}}
 	entries, err := os.ReadDir(f.path(""))
@@ -65,7 +66,8 @@ func Open(dir string) (*Folder, error) {
 	}
 
 	f.clustered, _ = natsd.Clustered(f.node.NATSDir()) // after an error, no journal can be read either
-	home, _ := site.ReadHome(dir)                      // release 0.1.0 has none, and a damaged one must not stop a salvage
+	// The home file names the node's site. Release 0.1.0 writes no such file, and a damaged file must not stop a salvage.
+	home, _ := site.ReadHome(dir)
 	f.node.Site.UUID = home.Site
 	if home.Site == "" { // the stream of pools names the site too
 		pools := jsfile.StreamFolder(f.node.NATSDir(), events.StreamPools)
@@ -89,7 +91,8 @@ func (f *Folder) Close() {
 
 func (f *Folder) path(name string) string { return f.node.ReplicaDir(events.DirectoryID(name)) }
 
-// isSide reports whether a copy lies beside the one that the node serves: a vault, or a replaced or a staging copy.
+// isSide reports whether the name of a copy's folder is that of a secondary copy, which lies next to the copy that the
+// node serves: a vault, a staging copy, or a copy that was replaced.
 func isSide(name string) bool { return strings.Contains(name, ".") }
 
 // Copy describes one copy of a directory.
@@ -113,7 +116,8 @@ type Image struct {
 	Problems []string        `json:"problems"` // why it may be wrong or old
 }
 
-// List describes all copies. It reads metadata and journals, but no data of images.
+// List describes all copies in the data folder, with the images and snapshots that can be exported from each. It reads
+// metadata and journals, but no data of images.
 func (f *Folder) List(ctx context.Context, o Options) ([]Copy, error) {
 	var all []Copy
 	for _, name := range f.copies {
@@ -135,7 +139,8 @@ func (f *Folder) List(ctx context.Context, o Options) ([]Copy, error) {
 	return all, nil
 }
 
-// describe fills c with the copy's directory and role, and with the plan for each name of an image and for each snapshot.
+// describe opens the copy that c names, and fills c with its directory, its role, and what an export would give for
+// each image and snapshot. An image with several names is listed under each name.
 func (f *Folder) describe(ctx context.Context, c *Copy, o Options) error {
 	s, err := f.open(c.Copy)
 	if err != nil {
@@ -171,7 +176,9 @@ func (f *Folder) describe(ctx context.Context, c *Copy, o Options) error {
 	return nil
 }
 
-// find opens the copy of a directory. only names its folder, or is empty.
+// find opens the copy of a directory in the data folder. If the parameter only is not empty, it names the copy's
+// folder. Otherwise find considers the copies that the node serves, and fails if several of them belong to a directory
+// of that name.
 func (f *Folder) find(directory events.DirectoryName, only string) (*source, error) {
 	var found, failed []string
 	for _, name := range f.copies {
@@ -185,8 +192,8 @@ func (f *Folder) find(directory events.DirectoryName, only string) (*source, err
 		case errors.Is(err, store.ErrNoStore):
 		case err != nil:
 			failed = append(failed, name+": "+err.Error())
-			// A copy that cannot be opened counts if its journal shows that it is of this directory. Otherwise an older
-			// namesake would pass for it.
+			// A copy that cannot be opened still counts as a match if the name of its journal's stream shows that it belongs
+			// to this directory. Otherwise the copy of an older directory of the same name could be exported in its place.
 			journal := events.JournalStream(directory, events.DirectoryID(name))
 			if _, err := os.Stat(jsfile.StreamFolder(f.node.NATSDir(), journal)); err == nil {
 				found = append(found, name)
@@ -211,8 +218,9 @@ func (f *Folder) find(directory events.DirectoryName, only string) (*source, err
 	return nil, fault.New(fault.NotFound, "%s has no copy of %s: 'salvage list' shows what is there", f.path(only), directory)
 }
 
-// checkOutput refuses all but a regular file outside the folder. It compares files instead of names, because of links
-// and bind mounts.
+// checkOutput refuses a name for the output file if it names something other than a regular file, or lies inside the
+// data folder. It compares folders by their identity and not by their paths, because symbolic links and bind mounts
+// give a folder several paths.
 func (f *Folder) checkOutput(name string) error {
 	if info, err := os.Lstat(name); name == "-" || (err == nil && !info.Mode().IsRegular()) {
 		return fault.New(fault.Usage, "%s is no regular file: name a new file, and not a folder, a link, a device or a pipe", name)

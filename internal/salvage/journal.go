@@ -21,8 +21,8 @@ type entry struct {
 	time     events.Instant
 }
 
-// tail follows a history from a checkpoint on. It takes only the message that continues its chain of hashes, so the
-// sources may overlap, and may hold messages that were refused or damaged.
+// tail reads a directory's history from a checkpoint on. It accepts only the message that continues the chain of hashes
+// so far. So the files from which the messages come may overlap, and may hold messages that were refused or damaged.
 type tail struct {
 	visit  func(entry) error // gets each entry, but those of a run only when that is complete
 	end    events.Mark
@@ -34,7 +34,8 @@ type tail struct {
 	err    error // of visit
 }
 
-// decode returns a message, or nil if it fails its hash. It keeps t.newer and t.seen current.
+// decode decodes a journal message, and returns nil if the message is damaged or has a newer format. It sets t.newer
+// for a newer format, and keeps the highest position of any intact message in t.seen.
 func (t *tail) decode(data []byte) events.JournalMessage {
 	m, err := events.DecodeJournal(data)
 	if errors.Is(err, events.ErrFormat) {
@@ -46,7 +47,8 @@ func (t *tail) decode(data []byte) events.JournalMessage {
 	return m
 }
 
-// offer takes a message of the journal, after the frames that fill a hole before it.
+// offer processes one encoded message of the journal. It first processes the messages of the front log that precede
+// this message, because the front log may hold writes that the journal lacks.
 func (t *tail) offer(data []byte) {
 	if m := t.decode(data); m != nil {
 		before, _ := m.Continues()
@@ -55,7 +57,8 @@ func (t *tail) offer(data []byte) {
 	}
 }
 
-// takeFrames takes the front log's frames that end at or before a position.
+// takeFrames processes the waiting messages of the front log, a local file that may hold writes which the journal
+// lacks, up to the position upTo.
 func (t *tail) takeFrames(upTo events.Position) {
 	for len(t.frames) > 0 && t.frames[0].Ends().Position <= upTo {
 		t.take(t.frames[0])
@@ -63,7 +66,9 @@ func (t *tail) takeFrames(upTo events.Position) {
 	}
 }
 
-// take advances the tail by a message and visits its entries, if the message continues the chain. It ignores any other.
+// take passes the entries of a journal message to t.visit, and advances t.end, if the message directly continues the
+// history that has been read so far. It ignores any other message, such as a duplicate. The parts of a run are visited
+// only once the run is complete.
 func (t *tail) take(m events.JournalMessage) {
 	if !m.Follows(t.end) {
 		return
@@ -101,8 +106,12 @@ type reading struct {
 	broken string              // why there may be entries after end; empty if there are none
 }
 
-// read calls visit with the entries after the checkpoint, from the stream, its Raft log and its front log. It fails
-// only if visit does, or ctx ends.
+// read calls visit with the journal entries that follow the copy's checkpoint. It merges them from three places on
+// disk: the files of the JetStream stream, the stream's Raft log, and its front log, a local file that may hold writes
+// which the stream lacks.
+//
+// read fails only if visit does, or if ctx ends. A missing or damaged journal is not an error. Instead, the result's
+// field broken says why later entries may have been lost.
 func (s *source) read(ctx context.Context, visit func(entry) error) (reading, error) {
 	checkpoint, messages := s.store.Committed()
 	dir := s.folder.node.NATSDir()
@@ -134,7 +143,7 @@ func (s *source) read(ctx context.Context, visit func(entry) error) (reading, er
 
 		var logs map[string]string
 		logs, raftErr = jsfile.RaftLogs(dir)
-		if logs[s.stream] != "" { // after a kill the newest messages are only there
+		if logs[s.stream] != "" { // after the node was killed, the newest messages are only in the Raft log
 			raftErr = jsfile.ReadRaftLog(logs[s.stream], func(p jsfile.Proposal) error { return offer(p.Data) })
 		}
 		t.takeFrames(t.seen)
@@ -142,9 +151,11 @@ func (s *source) read(ctx context.Context, visit func(entry) error) (reading, er
 
 	// Decide whether the history may go on after what was read.
 	r := reading{end: t.end, claims: t.claims, absent: errors.Is(streamErr, fs.ErrNotExist)}
-	frontLog, frontLogErr := s.store.FrontLog()
-	reached := t.seen                                                      // the latest position that is known to have existed
-	if safe, sequence := s.store.Markers().RecordedSafe(); sequence != 0 { // otherwise it is of a journal that was replaced
+	frontLog, frontLogErr := s.store.FrontLog() // the number of the front log that may still hold writes; 0 for none
+	// reached is the latest position that is known to have existed. The store's marker of the last safe position counts
+	// too, unless its sequence is 0: then the marker is missing, or belongs to a journal that was replaced.
+	reached := t.seen
+	if safe, sequence := s.store.Markers().RecordedSafe(); sequence != 0 {
 		reached = max(reached, safe.Position)
 	}
 	unclean := s.store.Recovering() || reached > checkpoint.Position || frontLog != 0
@@ -162,7 +173,9 @@ func (s *source) read(ctx context.Context, visit func(entry) error) (reading, er
 		r.broken = "the end of the journal is damaged"
 	case frontLog != 0 && (ringErr != nil || header.Number != frontLog):
 		r.broken = "the front log is missing or damaged"
-	case unclean && messages != 0 && t.seen < checkpoint.Position: // no trim takes the last message
+	// messages is the checkpoint's sequence number in the stream. A trim never removes a stream's last message, so a
+	// current journal would reach at least to the checkpoint.
+	case unclean && messages != 0 && t.seen < checkpoint.Position:
 		r.broken = "the journal is older than the images"
 	}
 	return r, cmp.Or(t.err, ctx.Err())

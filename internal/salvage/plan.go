@@ -30,7 +30,9 @@ func (p *plan) problemf(format string, args ...any) {
 	p.Problems = append(p.Problems, fmt.Sprintf(format, args...))
 }
 
-// stop ends the replay at a position, unless it ends earlier.
+// stop records a problem, with why as its reason, that prevents the replay of writes after position at. It makes the
+// replay end at that position, unless the replay ends earlier already. time is the time to report for the image's last
+// write in that case.
 func (p *plan) stop(at events.Position, time events.Instant, why string) {
 	p.problemf("%s: writes after %v may be missing or partly there", why, at)
 	if at < p.Position {
@@ -71,7 +73,9 @@ func (s *source) errNotFound(name events.ImageName) error {
 	return fault.New(fault.NotFound, "there is no %s: 'salvage list' shows what is there", name)
 }
 
-// planSnapshot plans a snapshot. It needs no replay: a snapshot's files stay as they are until a checkpoint has its removal.
+// planSnapshot decides what the export of a snapshot reads. No journal entries need to be replayed, because a
+// snapshot's files stay unchanged until a checkpoint records its removal. An operation after the checkpoint may have
+// removed the snapshot or given its name to another one, which the plan reports as a problem.
 func (s *source) planSnapshot(img *store.Image, name events.ImageName) (*plan, error) {
 	snapshot, ok := img.Snapshot(name.Snapshot)
 	if !ok {
@@ -94,7 +98,8 @@ func (s *source) planSnapshot(img *store.Image, name events.ImageName) (*plan, e
 	return p, snapshot.CheckContent()
 }
 
-// firstOperation returns the first operation after the checkpoint on one of some images.
+// firstOperation returns the first operation after the checkpoint that may have changed one of the images, and whether
+// there is such an operation.
 func (s *source) firstOperation(images ...events.ImageID) (operation, bool) {
 	return lists.Find(s.operations, func(o operation) bool {
 		e := effectOf(o.Event)
@@ -102,9 +107,12 @@ func (s *source) firstOperation(images ...events.ImageID) (operation, bool) {
 	})
 }
 
-// planImage plans an image. The replay goes to the end of the journal, unless something stops it earlier.
+// planImage decides what the export of an image reads, and up to which position the journal's writes are replayed on
+// top of the checkpoint. That is the end of the journal, unless something stops the replay earlier: the options, a
+// quarantine of the image, an operation on the image, or damage to the journal. The plan lists the problems that may
+// make the result wrong or old.
 func (s *source) planImage(named *store.Image, o Options) (*plan, error) {
-	img := named.Shown()
+	img := named.Shown() // the image itself or, while an active commit is ready, the clone whose content it shows
 	checkpoint := s.store.Applied()
 	p := &plan{
 		Image:      Image{Size: img.Size(), Position: s.end.Position, Time: s.endTime},
@@ -120,7 +128,9 @@ func (s *source) planImage(named *store.Image, o Options) (*plan, error) {
 	}
 
 	first, stops := s.firstOperation(named.ID(), img.ID())
-	if !o.Replay && o.AllowOlder && !s.store.Recovering() { // the files are exactly as of the checkpoint
+	// A store that is not recovering was closed at a checkpoint, so its files hold exactly that state. If the operator
+	// accepts an older state and wants no replay, later entries are no problem.
+	if !o.Replay && o.AllowOlder && !s.store.Recovering() {
 		if checkpoint.Position < p.Position {
 			p.Position = checkpoint.Position
 			p.Time = s.checkpointTime
@@ -139,7 +149,8 @@ func (s *source) planImage(named *store.Image, o Options) (*plan, error) {
 	return p, named.CheckContent()
 }
 
-// planLocal plans a local image, whose content has a store and a journal of its own.
+// planLocal decides what the export of a local image reads. The content of a local image is in a second store with its
+// own journal, which planLocal opens when it is first needed. Only a copy at the primary site has that content.
 func (s *source) planLocal(ctx context.Context, img *store.Image, o Options) (_ *plan, err error) {
 	if role := s.role(); role == Replica || role == Side {
 		return nil, fault.New(fault.NotFound, "image %s is local: only its primary has the content", img.Name())

@@ -16,7 +16,8 @@ func (r Range) end() uint64 { return r.Offset + r.Length }
 // ranges is a set of bytes, in any order.
 type ranges []Range
 
-// add adds a range. It merges the ranges whenever they fill their memory, so that repeated and adjacent ones take none.
+// add adds a range to the set. Whenever the slice is full, add first merges overlapping and adjacent ranges, so that
+// repeated writes to the same place do not make the slice grow.
 func (rs *ranges) add(offset, length uint64) {
 	if len(*rs) == cap(*rs) {
 		merged := rs.merged()
@@ -25,7 +26,7 @@ func (rs *ranges) add(offset, length uint64) {
 	*rs = append(*rs, Range{offset, length})
 }
 
-// merged returns the fewest ranges, in order.
+// merged returns the ranges sorted by offset, with overlapping and adjacent ranges joined.
 func (rs *ranges) merged() []Range {
 	slices.SortFunc(*rs, func(a, b Range) int { return cmp.Compare(a.Offset, b.Offset) })
 	out := []Range{}
@@ -39,7 +40,7 @@ func (rs *ranges) merged() []Range {
 	return out
 }
 
-// without returns the bytes that are not in other, in order.
+// without returns the parts of the ranges that other does not cover, sorted by offset.
 func (rs *ranges) without(other ranges) []Range {
 	out := []Range{}
 	cuts := other.merged()

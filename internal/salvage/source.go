@@ -29,7 +29,8 @@ type source struct {
 	folder *Folder
 	name   string
 	store  *store.Store
-	// journal is the stream of the copy's directory. stream is the same, or empty if that does not continue the copy.
+	// journal is the name of the journal stream of the copy's directory. stream is the same name if the entries of that
+	// stream continue this copy's checkpoint, and is otherwise empty.
 	journal, stream string
 	local           *source // the content of its local images, once it was needed
 
@@ -48,7 +49,9 @@ type operation struct {
 	lastWrite events.Instant // before it
 }
 
-// open opens the copy in a folder of replicas/ for reading, and chooses the stream that continues it.
+// open opens the copy in the named folder below replicas/ for reading. It also determines the journal stream whose
+// entries continue the copy's checkpoint. There is no such stream for a secondary copy, such as a vault, or if the
+// store says that the stream no longer belongs to it.
 func (f *Folder) open(name string) (*source, error) {
 	st, err := store.OpenReadOnly(f.path(name))
 	if err != nil {
@@ -74,7 +77,9 @@ func (s *source) close() {
 	_ = s.store.Close() // it was only read
 }
 
-// survey reads the journal once. It refuses a copy whose sync is unfinished.
+// survey reads the journal after the copy's checkpoint, and stores a summary in s: the operations that took effect, the
+// images that were written, the time of the last write, and where the journal ends. It refuses a copy whose first sync
+// or resync is unfinished.
 func (s *source) survey(ctx context.Context) (err error) {
 	if !s.store.Consistent() {
 		return fault.New(fault.NotReady, "the sync of this copy of %s is unfinished, so its images are no disks that ever existed: use another copy, or a backup",
@@ -110,7 +115,8 @@ func (s *source) survey(ctx context.Context) (err error) {
 	return err
 }
 
-// role returns what the copy was to its site. It was the primary if this site has made the last claim.
+// role returns the role that the copy had: primary, replica, or a secondary copy such as a vault. The copy was the
+// primary if this site has made the last claim in its history.
 func (s *source) role() Role {
 	switch own := s.folder.node.Site.UUID; {
 	case isSide(s.name):
@@ -123,7 +129,9 @@ func (s *source) role() Role {
 	return Replica
 }
 
-// promotedOver says which site has replaced the copy's primary. It is empty unless that primary has learned of it.
+// promotedOver returns a warning for the user if another site was promoted by force over the primary of this copy, and
+// otherwise "". The copy shows such a promotion only if the replaced primary has learned of it, and has noted it in its
+// last claim.
 func (s *source) promotedOver() string {
 	if len(s.claims) == 0 {
 		return ""
@@ -136,7 +144,8 @@ func (s *source) promotedOver() string {
 		note.ReplacedBy, note.PromotedAt.Time().UTC().Format(time.RFC3339))
 }
 
-// newerElsewhere says why the site may have later writes than this copy and its journal. It is empty if it has none.
+// newerElsewhere returns a message that says why there may be writes that are newer than this copy and its journal,
+// such as at another node or site. It returns "" if nothing suggests that.
 func (s *source) newerElsewhere() string {
 	node := s.folder.node
 	nodes := map[string]bool{} // this site's nodes that have owned the directory
@@ -147,10 +156,10 @@ func (s *source) newerElsewhere() string {
 	}
 	soft, _ := os.ReadDir(node.SoftDir(s.store.Identity().Directory)) // most nodes have none
 	switch {
-	case isSide(s.name): // it was asked for by name
+	case isSide(s.name): // a secondary copy, such as a vault, is exported only if the operator has asked for it by name
 	case len(soft) > 0:
 		return "this node was a soft master, and the writes that it had not delivered are left out"
-	case s.folder.clustered, s.absent && len(nodes) > 1:
+	case s.folder.clustered, s.absent && len(nodes) > 1: // absent: this data folder has no journal for the copy
 		return "another node of the site may have later writes: compare their positions"
 	case s.role() == Primary && s.claims[len(s.claims)-1].Reason == events.TagDemoted:
 		return "this site was demoted, so another may have later writes"
@@ -160,7 +169,8 @@ func (s *source) newerElsewhere() string {
 	return ""
 }
 
-// unlisted says which images and snapshots the checkpoint may lack.
+// unlisted returns messages that say why the copy's last checkpoint may lack some of the directory's images and
+// snapshots: later operations have created or renamed some, the journal is incomplete, or the copy is empty.
 func (s *source) unlisted() (problems []string) {
 	var names []string
 	for _, o := range s.operations {
@@ -189,8 +199,9 @@ type effect struct {
 	name     string            // that it gives: IMAGE or @SNAPSHOT
 }
 
-// effectOf returns the zero effect for an operation that only changes settings or restore points. One that it does not know may
-// change everything.
+// effectOf says which images, snapshots and names an operation changes, as far as that matters to an export. It returns
+// the zero value for an operation that changes only settings or restore points. For an operation that it does not list,
+// it assumes that everything may have changed.
 func effectOf(intent events.Event) effect {
 	on := func(what, name string, images ...events.ImageID) effect {
 		return effect{what: what, name: name, images: images}

@@ -13,7 +13,8 @@ const (
 	chunkBytes = 1 << 20
 )
 
-// dataRuns yields the offset and the content of each run of blocks that are not all zeroes. p lies at off in the disk.
+// dataRuns splits p at its blocks of zeroes, and yields each remaining stretch of data with its offset in the disk. off
+// is the offset of p in the disk.
 func dataRuns(p []byte, off uint64) iter.Seq2[uint64, []byte] {
 	return func(yield func(uint64, []byte) bool) {
 		var zeroes [blockBytes]byte
@@ -35,8 +36,9 @@ func dataRuns(p []byte, off uint64) iter.Seq2[uint64, []byte] {
 	}
 }
 
-// interruptible returns the result of f, which may block on a pipe for ever, or returns when ctx ends. In that case f
-// still runs, and the caller must not use its buffer again.
+// interruptible runs f in a goroutine, and returns its result. f may block forever, for example on a pipe, so
+// interruptible returns early when ctx ends. f then keeps running, and the caller must not reuse any buffer that f
+// uses.
 func interruptible[T any](ctx context.Context, f func() (T, error)) (none T, _ error) {
 	if err := ctx.Err(); err != nil {
 		return none, err

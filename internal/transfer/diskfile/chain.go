@@ -30,7 +30,9 @@ type layer struct {
 // protocolName matches a name that qemu takes for an address or for options, such as nbd://host.
 var protocolName = regexp.MustCompile(`^[^/]*:`)
 
-// readChain finds the size of the disk and its backing files, and refuses a file that lacks some of its bytes.
+// readChain follows the chain of backing files, beginning with l, the file that is imported. It records each file of
+// the chain in c.layers, and the disk's size in c.size. It refuses a chain in which a file is truncated or cannot be
+// read.
 func (c *Conversion) readChain(ctx context.Context, l layer) error {
 	visible := uint64(math.MaxUint64) // how much of a layer can show through those above it
 	for l.source != nil {
@@ -85,8 +87,10 @@ func (s *Source) pathOf(name string) string {
 	return folder + name // not cleaned, because ".." may follow a link
 }
 
-// openOther opens a file that another one names, until the conversion's source is closed. It returns nil for a name
-// that is not a file's.
+// openOther opens the file at path, to which the disk file by refers. role says what the file is, such as "backing
+// file", for messages. The file stays open until the conversion's source is closed. openOther fails unless the user has
+// allowed other files. If path is a qemu protocol address, such as nbd://host, it only adds a warning, and returns nil
+// without an error.
 func (c *Conversion) openOther(ctx context.Context, by *Source, role, path string) (*Source, error) {
 	s := &Source{name: fmt.Sprintf("the %s %.500q", role, path), path: plainPath(path)}
 	if !c.allowOthers {
@@ -116,7 +120,9 @@ func (c *Conversion) openOther(ctx context.Context, by *Source, role, path strin
 	return s, nil
 }
 
-// checkLength refuses a layer whose files end before something that it points to. d is empty if qemu-img cannot open it.
+// checkLength refuses a layer, one disk file in a chain of backing files, if it is truncated: if the file, or an extent
+// or data file that it names, ends before something that its tables point to. d is qemu-img's description of the layer,
+// and is empty if qemu-img cannot open it. visible is how many bytes of the layer can show through the layers above it.
 func (c *Conversion) checkLength(ctx context.Context, l layer, d description, visible uint64) error {
 	check := newLengthCheck(ctx, l.source)
 	switch l.format {
@@ -150,7 +156,8 @@ func (c *Conversion) checkLength(ctx context.Context, l layer, d description, vi
 	return check.err
 }
 
-// checkPart opens a data file or an extent that a layer names, and refuses it if it is cut short.
+// checkPart opens e.file, a data file or a vmdk extent that holds data of another disk file, and refuses it if it is
+// truncated. The parameter of is that other disk file, and role names the kind of e.file in messages.
 func (c *Conversion) checkPart(ctx context.Context, of *Source, role string, e extent) error {
 	s, err := c.openOther(ctx, of, role, e.file)
 	if s == nil {
@@ -161,7 +168,8 @@ func (c *Conversion) checkPart(ctx context.Context, of *Source, role string, e e
 	return check.err
 }
 
-// checkExtents checks each extent that a vmdk descriptor lists, and compares the list with what qemu-img has found.
+// checkExtents checks that the file of each extent in the descriptor of the vmdk disk s is complete. It also checks
+// that the number and the sizes of the extents agree with d, qemu-img's description of the disk.
 func (c *Conversion) checkExtents(ctx context.Context, s *Source, descriptor string, d description) error {
 	extents, err := parseExtents(descriptor)
 	if err != nil {
@@ -193,7 +201,10 @@ func (c *Conversion) checkExtents(ctx context.Context, s *Source, descriptor str
 	return nil
 }
 
-// checkRawBacking validates a raw backing file. No header records its length, and a disk may have grown beyond it.
+// checkRawBacking checks whether a raw backing file is truncated. visible is how many of its bytes the disk may read. A
+// shorter file is not necessarily damaged, because the disk may have been enlarged later, and no header records the
+// file's proper length. So a short file is refused only if there is evidence of truncation, and otherwise causes a
+// warning.
 func (c *Conversion) checkRawBacking(s *Source, visible uint64) error {
 	if s.size >= visible {
 		return nil
@@ -207,7 +218,9 @@ func (c *Conversion) checkRawBacking(s *Source, visible uint64) error {
 	return nil
 }
 
-// signOfCut says what shows that a raw backing file, which is shorter than its disk, has lost its end, or returns "".
+// signOfCut looks for evidence that a raw backing file, which is shorter than its disk, was truncated. It returns the
+// evidence as a phrase for an error message, or "" if there is none. length is the file's size, partitioned is the size
+// that its partition table describes (0 without a table), and disk is the disk's size.
 func signOfCut(length, partitioned, disk uint64) string {
 	switch {
 	case length == 0:

@@ -115,8 +115,9 @@ func (h header) packing() (packing, bool) {
 	return packing{}, false
 }
 
-// otherFile says what the header of a file in a format names outside that file, or returns "". qemu refuses a vhdx or
-// vdi file that has a parent, and does not open that.
+// otherFile returns a phrase for the kind of other file to which this header of a disk file in format f refers, such as
+// "a backing file", or "" if it refers to none. The formats vhdx and vdi need no check, because qemu refuses such a
+// file if it has a parent, without opening the parent.
 func (h header) otherFile(f Format) string {
 	const qcow2BackingFile, qedFeatures, vmdkCapacity = 8, 16, 12 // offsets in the headers
 	const qedBackingFile = 1 << 0                                 // among the features
@@ -125,7 +126,7 @@ func (h header) otherFile(f Format) string {
 		return "a backing file"
 	case f == QCOW2 && h.hasQCOW2Feature(qcow2DataFile):
 		return "an external data file"
-	case f == VMDK && (!h.has(0, vmdkMagic) || h.le64(vmdkCapacity) == 0): // without a capacity, its descriptor counts
+	case f == VMDK && (!h.has(0, vmdkMagic) || h.le64(vmdkCapacity) == 0): // at capacity 0, qemu follows the descriptor
 		return "other files as its extents"
 	case f == VMDK && bytes.Contains(h.field(sectorBytes, 20*sectorBytes), []byte("parentFileNameHint")):
 		return "a parent file"
@@ -133,8 +134,8 @@ func (h header) otherFile(f Format) string {
 	return ""
 }
 
-// unreadable says why qemu-img cannot read the disk of a file in a format, or would read it wrongly. It returns "" if
-// the header shows no such cause.
+// unreadable returns the reason why qemu-img cannot read a disk file with this header in format f, or would read it
+// wrongly. It returns "" if the header shows no such problem.
 func (h header) unreadable(f Format) string {
 	const qcow2Encryption, vpcDiskType = 32, 60 // offsets in the headers
 	const vpcDifferencing = 4

@@ -29,7 +29,8 @@ func newLengthCheck(ctx context.Context, s *Source) *lengthCheck {
 	return &lengthCheck{source: s, interrupted: ctx.Err}
 }
 
-// need fails the check unless the file has n bytes at off.
+// need records an error, which says that the disk file is truncated, unless the file has n bytes at offset off. what
+// names those bytes in the message. An earlier error is kept.
 func (l *lengthCheck) need(what string, off, n uint64) {
 	end := off + min(n, math.MaxUint64-off) // without an overflow
 	if l.err == nil && n > 0 && end > l.source.size {
@@ -38,7 +39,9 @@ func (l *lengthCheck) need(what string, off, n uint64) {
 	}
 }
 
-// read returns n bytes that the file must have at off. The caller limits n.
+// read returns the n bytes at offset off of the disk file. If the file is too short or cannot be read, read records the
+// error in l.err and returns nil, as it does after any earlier error. what names the bytes in the message. The caller
+// must bound n, because read allocates that much.
 func (l *lengthCheck) read(what string, off, n uint64) header {
 	l.need(what, off, n)
 	if l.err != nil {
@@ -58,7 +61,9 @@ func (l *lengthCheck) read(what string, off, n uint64) header {
 	return p
 }
 
-// table yields the index and the bytes of each entry of a table that the file must have at off.
+// table yields the index and the bytes of each entry of a table in the disk file. The table begins at offset off, and
+// has the given number of entries, of width bytes each. If the file is too short for the table, the iteration ends with
+// an error in l.err.
 func (l *lengthCheck) table(off, entries, width uint64) iter.Seq2[uint64, header] {
 	return func(yield func(uint64, header) bool) {
 		for i := uint64(0); i < entries && l.err == nil; {
@@ -92,7 +97,8 @@ func (d division) pieces() uint64 {
 // bytesOf returns how much of a piece belongs to the disk. A file need not hold the rest.
 func (d division) bytesOf(piece uint64) uint64 { return min(d.unit, d.size-min(d.size, piece*d.unit)) }
 
-// tables returns how many tables of a number of entries map the disk.
+// tables returns how many tables are needed to map all pieces of the disk, if each table has the given number of
+// entries.
 func (d division) tables(entries uint64) uint64 {
 	return division{size: d.pieces(), unit: entries}.pieces()
 }
@@ -104,20 +110,21 @@ func (l *lengthCheck) vdi() {
 	l.need("data", 0, h.le32(dataOffset)+h.le32(blocksAllocated)*h.le32(blockSize))
 }
 
-// vpc checks that a vpc file has its footer, and all of a fixed disk or each allocated block of a dynamic one.
+// vpc checks that a vpc (.vhd) file is not truncated. A disk of fixed size must have all its data and its footer, and a
+// dynamic disk must have each block that its table marks as allocated. A failure is recorded in l.err.
 func (l *lengthCheck) vpc() {
 	const (
 		headerOffset, currentSize, diskType = 16, 48, 60 // in the footer
 		tableOffset, blockSize              = 16, 32     // in the header of a dynamic disk
 		fixed, unallocated                  = 2, math.MaxUint32
 	)
-	footer := l.read("header", 0, sectorBytes) // a dynamic disk begins with a copy
+	footer := l.read("header", 0, sectorBytes) // a dynamic disk begins with a copy of its footer
 	if !footer.has(0, vpcMagic) {
 		footer = l.read("footer", l.source.size-sectorBytes, sectorBytes)
 	}
 	switch {
 	case !footer.has(0, vpcMagic):
-		l.need("footer", l.source.size, 1) // this always fails
+		l.need("footer", l.source.size, 1) // a byte beyond the end is always missing, so this reports the lost footer
 	case footer.be32(diskType) == fixed:
 		l.need("data and footer", footer.be64(currentSize), sectorBytes)
 	default:
@@ -133,7 +140,8 @@ func (l *lengthCheck) vpc() {
 	}
 }
 
-// vhdx checks that a vhdx file has each block that its block table marks as present.
+// vhdx checks that a vhdx file is not truncated: it must contain each block that its block table marks as present. A
+// failure is recorded in l.err.
 func (l *lengthCheck) vhdx() {
 	const (
 		regionTable = 192 << 10
@@ -170,8 +178,9 @@ func (l *lengthCheck) vhdx() {
 		return
 	}
 
-	run := bytesPerBitmap / disk.unit // after so many blocks, the table has an entry for their bitmap
-	bitmaps := disk.tables(run) - 1   // those between the blocks' entries
+	// After the entries of every run blocks, the block table has one extra entry, for the sector bitmap of those blocks.
+	run := bytesPerBitmap / disk.unit
+	bitmaps := disk.tables(run) - 1 // the number of extra entries that lie between entries of blocks
 	for i, entry := range l.table(tableAt, disk.pieces()+bitmaps, 8) {
 		e := entry.le64(0)
 		isBitmap := i%(run+1) == run
@@ -182,7 +191,8 @@ func (l *lengthCheck) vhdx() {
 	}
 }
 
-// qed checks that a qed file has each cluster that its two levels of tables point to.
+// qed checks that a qed file is not truncated: it must contain each cluster to which its two levels of tables point. A
+// failure is recorded in l.err.
 func (l *lengthCheck) qed() {
 	const clusterSize, tableClusters, l1Offset, diskSize = 4, 8, 40, 48 // offsets in the header
 	const zeroCluster = 1                                               // in place of an offset

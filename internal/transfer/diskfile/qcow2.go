@@ -31,7 +31,9 @@ func (h header) hasQCOW2Feature(feature uint64) bool {
 	return h.be32(qcow2Version) >= 3 && h.be64(qcow2Incompatible)&feature != 0
 }
 
-// qcow2 returns the least length of the file that holds the uncompressed clusters, which may be a data file.
+// qcow2 walks the tables of a qcow2 file, and records an error in l.err if the file ends within a table or a compressed
+// cluster. It returns the offset at which the last uncompressed cluster ends. The caller must compare that offset with
+// the length of the file that holds those clusters, which is either the qcow2 file or its external data file.
 func (l *lengthCheck) qcow2() (dataEnd uint64) {
 	const (
 		clusterBitsMin, clusterBitsMax = 9, 21
@@ -69,7 +71,7 @@ func (l *lengthCheck) qcow2() (dataEnd uint64) {
 			case entry&compressed != 0:
 				l.compressedCluster(entry&(compressed-1), clusterBits)
 			case entry&zeroes != 0, length == 0:
-			case offset != 0, external && entry&copied != 0: // a data file has a cluster at offset 0
+			case offset != 0, external && entry&copied != 0: // in an external data file, offset 0 is valid if copied is set
 				dataEnd = max(dataEnd, offset+length)
 			}
 		}
@@ -77,8 +79,12 @@ func (l *lengthCheck) qcow2() (dataEnd uint64) {
 	return dataEnd
 }
 
-// compressedCluster checks a cluster whose entry gives its length only in sectors. A whole file may end within them, and
-// the cluster has no checksum, so only decompressing what is there shows whether that is enough.
+// compressedCluster records an error in l.err if a qcow2 file ends before the data of a compressed cluster do. entry is
+// the cluster's entry in its L2 table, without the flags.
+//
+// The entry gives the compressed length only in whole sectors, so an intact file may end within the last of those
+// sectors. The cluster has no checksum either. So if the file ends early, the cluster is decompressed to see whether it
+// is complete.
 func (l *lengthCheck) compressedCluster(entry, clusterBits uint64) {
 	// The entry's low bits are the offset, and the others count the sectors after the first.
 	offsetBits := 62 - (clusterBits - 8)

@@ -41,12 +41,15 @@ type ConversionConfig struct {
 	Stored func(uint64)
 }
 
-// NewConversion checks a source, and finds the size of its disk.
+// NewConversion prepares the reading of a disk file with qemu-img. It checks that the source and its backing files are
+// complete and consistent, and finds the size of the disk. If the source is a pipe, it is first stored in a temporary
+// file.
 func NewConversion(ctx context.Context, s *Source, cfg ConversionConfig) (*Conversion, error) {
 	if err := s.checkUnpacked(cfg.Image, "--format", string(cfg.Format)); err != nil {
 		return nil, err
 	}
-	mayHaveOnlyFooter := s.file == nil && cfg.Format == VPC // and the end of a pipe is not read yet
+	// A vpc file may show its format only in a footer. For a pipe, that can be checked only after the pipe is stored.
+	mayHaveOnlyFooter := s.file == nil && cfg.Format == VPC
 	if !mayHaveOnlyFooter {
 		if err := s.checkHeader(cfg); err != nil {
 			return nil, err
@@ -100,10 +103,12 @@ func (s *Source) otherFileError(other string) error {
 	return fault.New(fault.Usage, "%s names %s, and so could copy any file of this host into the image: if you trust it, add --allow-other-files", s, other)
 }
 
-// command returns a command of qemu-img for the first layer of a chain. rest follows that layer's name.
+// command builds a qemu-img command that reads chain[0], a disk file whose backing files are the rest of chain. words
+// has the subcommand and its options, and rest has the arguments that follow the input file.
 //
-// qemu-img gets the open file, because its name may lead to one with another header by now. It gets the name only to
-// find the other files that the user has allowed.
+// The imported file is normally passed as an open file, on standard input, because by now its path may lead to another
+// file, whose header was not checked. qemu-img gets a path only for a backing file, or for a file that refers to other
+// files, which qemu-img must find relative to that path.
 func (c *Conversion) command(ctx context.Context, chain []layer, words string, rest ...string) *exec.Cmd {
 	top := chain[0]
 	path := stdinPath
@@ -116,21 +121,24 @@ func (c *Conversion) command(ctx context.Context, chain []layer, words string, r
 	return cmd
 }
 
-// imageOptions returns the options with which qemu-img opens a chain whose first layer is at path.
+// imageOptions returns the value of qemu-img's --image-opts for reading chain[0], a disk file at path whose backing
+// files are the rest of chain.
 func imageOptions(chain []layer, path string) string {
 	escape := strings.NewReplacer(",", ",,").Replace
 	options := "file.filename=" + escape(path)
 	if f := chain[0].format; f != "" {
 		options += ",driver=" + escape(string(f))
 	}
-	// Unless it knows the program that has made a vpc file, qemu 7.2 takes the size from the geometry, which is less.
+	// Unless qemu 7.2 recognizes the program that has made a vpc file, it computes the disk's size from the cylinders, heads
+	// and sectors, which gives too small a size. Make it use the recorded size.
 	if last := len(chain) - 1; chain[last].format == VPC {
 		options += "," + strings.Repeat("backing.", last) + "force_size_calc=current_size"
 	}
 	return options
 }
 
-// explain turns the failure of a command's Output into an error with qemu-img's last message.
+// explain turns the failure of a qemu-img command for this disk file into an error with the given code, which quotes
+// qemu-img's last message. If ctx has ended, it returns the error of ctx instead.
 func (l layer) explain(ctx context.Context, code fault.Code, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -160,7 +168,8 @@ type description struct {
 	} `json:"format-specific"`
 }
 
-// describe asks qemu-img about one layer. It refuses a source whose disk is empty.
+// describe runs `qemu-img info` for one disk file, which is the imported file or one of its backing files. It fails if
+// the imported file has a disk of size zero.
 func (c *Conversion) describe(ctx context.Context, l layer) (d description, _ error) {
 	out, err := c.command(ctx, []layer{l}, "info --output=json").Output()
 	if err != nil {
@@ -175,8 +184,9 @@ func (c *Conversion) describe(ctx context.Context, l layer) (d description, _ er
 	return d, nil
 }
 
-// checkConsistent lets qemu-img check the tables of the first layer of a chain. Errors in a backing file are only a
-// warning: stale reference counts change no data, and a file that other disks share cannot simply be repaired.
+// checkConsistent runs `qemu-img check` on chain[0], a disk file whose backing files are the rest of chain. Errors in
+// the imported file itself make it fail. Errors in a backing file cause only a warning: they may be mere wrong
+// reference counts, which change no data, and a file that other disks share cannot simply be repaired.
 func (c *Conversion) checkConsistent(ctx context.Context, chain []layer) error {
 	const leaks, notSupported = 3, 63 // exit codes
 	l := chain[0]
@@ -200,10 +210,11 @@ func (c *Conversion) checkConsistent(ctx context.Context, chain []layer) error {
 // Size returns the size of the disk in bytes.
 func (c *Conversion) Size() uint64 { return c.size }
 
-// Copy writes the disk to a device of its size that reads as zeroes. It neither flushes nor closes the device.
+// Copy has qemu-img write the disk to a device, which must have the disk's size and read as zeroes. Copy neither
+// flushes nor closes the device. It fails if one of the disk's files has changed meanwhile.
 //
-// qemu-img gets one end of a socket pair, at whose other end an NBD server offers the device. So no other process can
-// connect, and qemu-img ends if this process dies.
+// qemu-img writes to one end of a socket pair, and an NBD server at the other end offers the device. So no other
+// process can connect to that server, and qemu-img exits if this process dies.
 func (c *Conversion) Copy(ctx context.Context, to nbd.Device) error {
 	ours, theirs, err := socketPair()
 	if err != nil {

@@ -61,7 +61,8 @@ func plainPath(name string) string {
 	return "./" + name
 }
 
-// readHead reads the start of the source into s.head. A stream still has those bytes afterwards.
+// readHead reads the first headBytes of the source into s.head. If the source is a pipe, s.stream is replaced so that
+// it delivers those bytes again.
 func (s *Source) readHead(ctx context.Context) error {
 	if f, ok := s.stream.(*os.File); ok {
 		if err := s.useFile(f); err != nil {
@@ -83,7 +84,8 @@ func (s *Source) readHead(ctx context.Context) error {
 	return err
 }
 
-// useFile makes f the source's file, unless it has to be read as a stream.
+// useFile switches the source to random access through f, if f is a regular file or a block device that is positioned
+// at its start. Otherwise it leaves s.file nil, and the source is read as a stream. It refuses a terminal.
 func (s *Source) useFile(f *os.File) error {
 	info, err := f.Stat()
 	switch {
@@ -126,13 +128,14 @@ func (s *Source) Size() uint64 { return s.size }
 // String returns the source's name for messages.
 func (s *Source) String() string { return s.name }
 
-// shownFormat returns the format that the header shows. A vpc file of fixed size has only a footer.
+// shownFormat returns the disk format that the source appears to have. It looks at the header, and also at the last
+// sector, because a vpc file of fixed size has only a footer.
 func (s *Source) shownFormat() Format {
 	f := s.head.format()
 	footer := s.tail
 	if s.size > sectorBytes {
 		footer = make(header, sectorBytes)
-		_, _ = s.file.ReadAt(footer, int64(s.size-sectorBytes)) // the copy reports the error
+		_, _ = s.file.ReadAt(footer, int64(s.size-sectorBytes)) // the import reads this sector again, and reports any error
 	}
 	if f == Raw && footer.has(0, vpcMagic) {
 		return VPC
@@ -140,8 +143,9 @@ func (s *Source) shownFormat() Format {
 	return f
 }
 
-// CheckRaw refuses a source that does not look like a raw disk. image is the name under which it is to be imported.
-// A pipe shows its footer only after [Source.Copy].
+// CheckRaw refuses a source that does not look like a raw disk. image is the name under which the disk is to be
+// imported, for the advice in the error. Some formats show only in a footer, so for a pipe the check is complete only
+// after [Source.Copy] has read to the end.
 func (s *Source) CheckRaw(image string) error {
 	const verbatim = "--format raw imports its bytes as they are"
 	if err := s.checkUnpacked(image); err != nil {
@@ -153,7 +157,8 @@ func (s *Source) CheckRaw(image string) error {
 	return nil
 }
 
-// checkUnpacked refuses a compressed file or an archive.
+// checkUnpacked refuses a source that is a compressed file or an archive. The error may suggest an import command, for
+// which image is the image's name, and flags are the options.
 func (s *Source) checkUnpacked(image string, flags ...string) error {
 	p, packed := s.head.packing()
 	switch {
@@ -169,8 +174,9 @@ func (s *Source) checkUnpacked(image string, flags ...string) error {
 	return fault.New(fault.Usage, "%s is compressed with %s: pipe `%s %s` into `%s`", s, p.name, p.decompress, hints.Words(s.path), command)
 }
 
-// Copy passes the source's bytes to write, in ascending order and without holes or blocks of zeroes, and returns the
-// source's length. write must not use p after it has returned. advanced is told how far the source is read.
+// Copy passes the source's data to write, in ascending order, and returns the source's length. It skips holes and
+// blocks of zeroes. write must not use p after it has returned. Copy calls advanced with the offset up to which it has
+// read.
 func (s *Source) Copy(ctx context.Context, write func(p []byte, off uint64) error, advanced func(uint64)) (uint64, error) {
 	buffer := make([]byte, chunkBytes)
 	var at uint64
@@ -192,7 +198,8 @@ func (s *Source) Copy(ctx context.Context, write func(p []byte, off uint64) erro
 	}
 }
 
-// next reads the first bytes from at on that are not in a hole. At the end it returns the length, and no bytes.
+// next reads the next chunk of the source into buffer, and returns the chunk with its offset. It begins at offset at,
+// and skips a hole in a file. At the end of the source, p is empty and off is the source's length.
 func (s *Source) next(ctx context.Context, at uint64, buffer []byte) (off uint64, p []byte, err error) {
 	if s.file == nil {
 		n, err := interruptible(ctx, func() (int, error) { return io.ReadFull(s.stream, buffer) })
@@ -216,7 +223,9 @@ func (s *Source) next(ctx context.Context, at uint64, buffer []byte) (off uint64
 	return off, p, err
 }
 
-// dataFrom returns the first range from at on that is not a hole. A device, and some file systems, report no holes.
+// dataFrom returns the file's first range of data, as opposed to a hole, that begins at offset at or later. If only a
+// hole follows, the range is empty. A device, and some file systems, report no holes, so there the range is the whole
+// rest.
 func (s *Source) dataFrom(at uint64) (start, end uint64) {
 	data, err := s.file.Seek(int64(at), unix.SEEK_DATA)
 	switch {
@@ -232,21 +241,23 @@ func (s *Source) dataFrom(at uint64) (start, end uint64) {
 	return start, s.size
 }
 
-// checkUnchanged refuses a regular file that was written to since it was opened. Its copy would mix several states.
+// checkUnchanged refuses a regular file that has changed since it was opened, because the imported image would mix old
+// and new content.
 func (s *Source) checkUnchanged() error {
 	if s.file == nil || s.stat.Mode&unix.S_IFMT != unix.S_IFREG {
 		return nil
 	}
 	var now unix.Stat_t
 	err := unix.Fstat(int(s.file.Fd()), &now)
-	if err == nil && (now.Size != s.stat.Size || now.Ctim != s.stat.Ctim) { // a writer can set the modification time back
+	if err == nil && (now.Size != s.stat.Size || now.Ctim != s.stat.Ctim) { // not mtime, which a writer can set back
 		return fault.New(fault.Busy, "%s has changed while it was read: stop the guest or the download that writes to it", s)
 	}
 	return err
 }
 
-// checkUnwritten is [Source.checkUnchanged] for a file that other disks may share. It allows a new owner, label or link,
-// which a backing file gets when libvirt starts another guest.
+// checkUnwritten refuses a file that was written to since it was opened. Unlike [Source.checkUnchanged], it tolerates a
+// change of only the owner, the security label or the links. It is for a file that other disks may share: libvirt makes
+// such changes to a backing file when it starts another guest.
 func (s *Source) checkUnwritten() error {
 	var now unix.Stat_t
 	if unix.Fstat(int(s.file.Fd()), &now) == nil && now.Size == s.stat.Size && now.Mtim == s.stat.Mtim {
@@ -255,7 +266,9 @@ func (s *Source) checkUnwritten() error {
 	return s.checkUnchanged()
 }
 
-// store copies a stream into a temporary file, which it reads from then on. The file has no name, so it cannot remain.
+// store copies a source that is a pipe into a temporary file, from which the source is read afterwards. It calls
+// advanced with the number of bytes read so far. The file is unlinked at once, so that nothing remains if the process
+// is killed.
 func (s *Source) store(ctx context.Context, advanced func(uint64)) error {
 	f, err := os.CreateTemp("", "tidemark-disk-*")
 	if err != nil {

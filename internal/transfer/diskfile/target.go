@@ -63,7 +63,8 @@ func IsStdout(name string, stdout io.Writer) bool {
 	return namedErr == nil && openErr == nil && os.SameFile(named, open)
 }
 
-// Create opens a target. A regular file gets its name only when it is complete. The caller must close the target.
+// Create opens the file, block device, pipe or standard output to which a raw disk is exported. A regular file is
+// written under a temporary name, and gets its real name only in [Target.Commit]. The caller must close the target.
 func Create(ctx context.Context, name string, cfg TargetConfig) (*Target, error) {
 	t := &Target{name: name, cfg: cfg}
 	var err error
@@ -102,7 +103,8 @@ func (t *Target) existsError() error {
 	return fault.New(fault.Exists, "%s exists: add --force to overwrite it", t.name)
 }
 
-// explain returns an error with the target's name. It has the code unless its cause has a better one.
+// explain wraps err in an error that names the target. The result has the given fault code, unless err shows that the
+// target is full or busy.
 func (t *Target) explain(code fault.Code, err error) error {
 	switch {
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
@@ -114,8 +116,8 @@ func (t *Target) explain(code fault.Code, err error) error {
 	return fault.New(code, "write %s: %w", t.name, fileio.WithoutPath(err))
 }
 
-// createPartial creates the file under a temporary name, with mode 0600. The name is not hidden, because a process that
-// is killed leaves a large file.
+// createPartial creates the export's file next to path, under a temporary name and with mode 0600. The temporary name
+// has no leading dot, so that the user notices the large file that a killed export leaves.
 func (t *Target) createPartial(path string) error {
 	folder, base := filepath.Split(path)
 	pattern := strings.ToValidUTF8(base[:min(len(base), partialNameMax)], "") + ".partial-*"
@@ -146,7 +148,9 @@ func (t *Target) open(ctx context.Context, info fs.FileInfo) error {
 	return t.use(f)
 }
 
-// use makes an open stream the target, and finds out how it stores zeroes.
+// use makes w the destination of the export, and chooses how ranges of zeroes are stored there: an empty regular file
+// is extended, a block device gets holes punched, and anything else gets the zeroes written. It refuses a terminal, and
+// a block device that is too small.
 func (t *Target) use(w io.Writer) error {
 	t.w = w
 	f, ok := w.(*os.File)
@@ -195,8 +199,8 @@ func (t *Target) checkFits(size uint64) error {
 // String returns the target's name for messages.
 func (t *Target) String() string { return t.name }
 
-// Write writes the next data of the disk. All between the last data and off is zeroes. If ctx ends, p may still be in
-// use after Write has returned.
+// Write writes p at offset off of the disk. The offsets must ascend, and the gap since the previous write becomes
+// zeroes. If ctx ends, p may still be in use after Write has returned.
 func (t *Target) Write(ctx context.Context, p []byte, off uint64) error {
 	for off, data := range dataRuns(p, off) {
 		err := t.zeroUpTo(ctx, off)
@@ -227,8 +231,8 @@ func (t *Target) advance(to uint64) {
 	t.cfg.Advanced(to)
 }
 
-// zeroUpTo makes the disk read as zeroes from what is written until end: by a hole if the target can have one, and else
-// by writing them.
+// zeroUpTo fills the target with zeroes from t.at, the end of what is written so far, up to offset end. It makes a hole
+// if the target supports that, and otherwise writes the zeroes.
 func (t *Target) zeroUpTo(ctx context.Context, end uint64) error {
 	switch {
 	case end <= t.at:
@@ -252,7 +256,8 @@ func (t *Target) zeroUpTo(ctx context.Context, end uint64) error {
 	return err
 }
 
-// Amend gives a temporary file its full size, and lets change write anywhere in it. Only Commit may follow.
+// Amend extends the export's temporary file to the disk's full size, and calls change, which may write anywhere in the
+// file. It fails if the target is not a regular file. Afterwards, the caller must not call Write again.
 func (t *Target) Amend(ctx context.Context, change func(vfs.File) error) error {
 	if t.path == "" {
 		return t.explain(fault.Usage, errors.New("it is no regular file"))
@@ -270,9 +275,11 @@ func (t *Target) Amend(ctx context.Context, change func(vfs.File) error) error {
 	return nil
 }
 
-// Commit writes the zeroes at the end of a disk of a size, and syncs the target. A file then gets its name.
+// Commit completes the export of a disk of size bytes. It fills the rest of the disk with zeroes, and syncs the target.
+// A regular file is then renamed from its temporary name to its real name.
 func (t *Target) Commit(ctx context.Context, size uint64) error {
-	// The image may have grown before its snapshot was taken, and Linux ends a hole at a device's end without an error.
+	// Check again that a block device is large enough. The image may have grown between the first check and its snapshot,
+	// and Linux reports no error when a punched hole reaches beyond the end of a device.
 	if err := t.checkFits(size); err != nil {
 		return t.explain(fault.Usage, err)
 	}
@@ -292,7 +299,8 @@ func (t *Target) Commit(ctx context.Context, size uint64) error {
 	return nil
 }
 
-// publish gives the temporary file its name. Unlike a rename, a link replaces no file that has appeared meanwhile.
+// publish gives the export's temporary file its real name. Unless overwriting is allowed, it uses a hard link and not a
+// rename, because a link fails if another file has taken the name meanwhile.
 func (t *Target) publish() error {
 	partial := t.file.Name()
 	switch {
@@ -301,7 +309,8 @@ func (t *Target) publish() error {
 			return err
 		}
 	default:
-		if _, err := os.Lstat(t.path); err == nil && !t.cfg.Replace { // if there is none, the file system has no links
+		// If the link has failed although the name is free, the file system lacks hard links, so a rename must do.
+		if _, err := os.Lstat(t.path); err == nil && !t.cfg.Replace {
 			return fs.ErrExist
 		}
 		if err := os.Rename(partial, t.path); err != nil {

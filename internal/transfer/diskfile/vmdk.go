@@ -50,8 +50,9 @@ func parseExtents(descriptor string) (extents []extent, _ error) {
 	return extents, nil
 }
 
-// mayLackExtents reports whether the descriptor of a split disk lacks the disk database, which follows the extents. It
-// may be cut between two lines, or written by hand.
+// mayLackExtents reports whether the descriptor of a vmdk disk that is split into several files may have lost its last
+// extents. The sign is that the descriptor lacks the "disk database" section, which normally follows the extents. That
+// is no proof: the descriptor may have been truncated between two lines, but it may also have been written by hand.
 func mayLackExtents(descriptor string) bool {
 	isSplit := strings.Contains(descriptor, `"twoGbMaxExtent`)
 	hasDatabase := strings.Contains(descriptor, "#DDB") || strings.Contains(descriptor, "\nddb.")
@@ -64,8 +65,9 @@ type contentIDs struct {
 	Parent uint32 `json:"parent-cid"`
 }
 
-// explainChangedParent adds the cause to a failed conversion's error if a vmdk layer does not match its parent. qemu
-// notices that only when it needs data of the parent, and reports just EINVAL.
+// explainChangedParent adds an explanation to the error of a failed conversion if a vmdk file in chain records a
+// content ID for its parent that the parent no longer has. qemu notices such a mismatch only when it needs data from
+// the parent, and then reports just EINVAL.
 func explainChangedParent(chain []layer, err error) error {
 	if !strings.Contains(err.Error(), "Invalid argument") {
 		return err
@@ -79,12 +81,14 @@ func explainChangedParent(chain []layer, err error) error {
 	return err
 }
 
-// isOwnExtent reports whether a vmdk file holds its disk itself. Without a capacity, its descriptor counts.
+// isOwnExtent reports whether a vmdk file contains the disk's data itself, as opposed to a descriptor that lists other
+// files. A sparse header with a capacity of 0 counts as a descriptor.
 func (h header) isOwnExtent() bool {
 	return h.has(0, vmfsSparseMagic) || (h.has(0, vmdkMagic) && h.le64(12) != 0)
 }
 
-// descriptor returns the text of a vmdk file that is not its own extent.
+// descriptor returns the descriptor of a vmdk disk whose data are in other files: the text that lists those files. The
+// text is either the whole file, or embedded at the sector that a sparse header names.
 func (l *lengthCheck) descriptor() string {
 	const descriptorSector = 28
 	at := uint64(0)
@@ -95,7 +99,7 @@ func (l *lengthCheck) descriptor() string {
 	return string(text)
 }
 
-// extent checks that the file of one vmdk extent has all its data.
+// extent checks that the file of a vmdk extent is not truncated, and records a failure in l.err.
 func (l *lengthCheck) extent(e extent) {
 	if e.flat {
 		l.need("part of the disk", e.offset, e.size)
@@ -114,18 +118,19 @@ func (l *lengthCheck) extent(e extent) {
 	}
 }
 
-// hostedSparse checks that a sparse extent with the header h has its tables, and the grain that lies last.
+// hostedSparse checks that a sparse vmdk extent with the header h is not truncated. The file must contain its tables,
+// and the grain (vmdk's unit of allocation) with the highest offset. A failure is recorded in l.err.
 func (l *lengthCheck) hostedSparse(h header) {
 	// These are offsets in the header.
 	const flags, capacity, grainSize, tableEntries, directory, overhead, compression = 8, 12, 20, 44, 56, 64, 77
 	const hasMarkers = 1 << 17 // among the flags
 	const markerBytes = 12
 
-	if h.le64(directory) == math.MaxUint64 { // a stream ends with the real header and an end marker
+	if h.le64(directory) == math.MaxUint64 { // a stream-optimized file has its real header in its last sector but one
 		sectors := division{size: l.source.size, unit: sectorBytes}.pieces()
 		h = l.read("footer", (max(sectors, 3)-2)*sectorBytes, sectorBytes)
 		if !h.has(0, vmdkMagic) {
-			l.need("footer", l.source.size, 1) // this always fails
+			l.need("footer", l.source.size, 1) // a byte beyond the end is always missing, so this reports the lost footer
 		}
 	}
 	l.need("tables", 0, h.le64(overhead)*sectorBytes)
@@ -142,9 +147,11 @@ func (l *lengthCheck) hostedSparse(h header) {
 	l.need("data", at, n)
 }
 
-// lastGrain returns the offset and the uncompressed length of the grain that lies last in the file.
+// lastGrain walks the grain tables of a sparse vmdk extent, and returns the file offset and the uncompressed length of
+// the grain (vmdk's unit of allocation) with the highest offset. Both are 0 if no grain is allocated. directorySector
+// is where the directory of the tables begins, and entries is the number of entries in each table.
 func (l *lengthCheck) lastGrain(disk division, directorySector, entries uint64) (at, n uint64) {
-	const zeroed = 1 // in place of a sector
+	const zeroed = 1 // an entry with this value, instead of a sector number, stands for zeroes
 	for i, table := range l.table(directorySector*sectorBytes, disk.tables(entries), 4) {
 		if table.le32(0) <= zeroed {
 			continue
@@ -159,7 +166,8 @@ func (l *lengthCheck) lastGrain(disk division, directorySector, entries uint64) 
 	return at, n
 }
 
-// seSparse checks that an seSparse extent with the header h has each allocated grain.
+// seSparse checks that a vmdk extent in the seSparse format, with the header h, is not truncated: the file must contain
+// each allocated grain (vmdk's unit of allocation). A failure is recorded in l.err.
 func (l *lengthCheck) seSparse(h header) {
 	const capacity, grainSize, directory, tables, grains = 16, 24, 128, 144, 192 // offsets in the header
 	const allocated = 3                                                          // in the top four bits of a grain's entry

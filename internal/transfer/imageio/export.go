@@ -48,7 +48,8 @@ type exporter struct {
 	content   api.Content
 }
 
-// Export writes an image, as it is at one moment, or a snapshot to a raw file. See [diskfile.Create] for file.
+// Export writes an image or a snapshot to a raw file. A writable image is read from a temporary snapshot, so that the
+// file shows it at one moment. See [diskfile.Create] for file. replace allows overwriting an existing file or device.
 func (s Session) Export(ctx context.Context, name events.ImageName, file string, replace bool) (_ Exported, err error) {
 	e := &exporter{Session: s, name: name}
 	if err := e.find(ctx); err != nil {
@@ -84,14 +85,15 @@ func (s Session) Export(ctx context.Context, name events.ImageName, file string,
 	return Exported{Image: name.String(), File: file, Size: e.content.Size}, target.Commit(ctx, e.content.Size)
 }
 
-// find looks up the directory and the content.
+// find looks up the directory of the image or snapshot to export, and its size and version. It stores them in
+// e.directory and e.content.
 func (e *exporter) find(ctx context.Context) (err error) {
 	limited, cancel := context.WithTimeout(ctx, e.Timeout)
 	defer cancel()
 	if e.directory, err = e.Site.Resolve(limited, e.name.DirectoryName); err != nil {
 		return e.Site.ExplainDirectorySnapshot(limited, e.name, err)
 	}
-	// Every release serves this. If its host then does not answer the next request, that host is too old.
+	// A host of any release answers ImageList. So if ContentInfo then finds no responder, the host is too old, and not down.
 	if err := api.ImageList.Do(ctx, e.host(e.directory), api.Nothing{}); err != nil {
 		return err
 	}
@@ -107,8 +109,9 @@ func (e *exporter) snapshotCommand(verb, snapshot string) string {
 	return hints.Command("snap", verb, e.name.Join(e.name.Image)+"@"+snapshot)
 }
 
-// keepSnapshot tells the primary, until stop is called, that the export needs its snapshot. It does so also while the
-// export waits for a pipe.
+// keepSnapshot periodically tells the primary that the export still needs its temporary snapshot, until stop is called.
+// Without those messages, the primary assumes that the export was killed, and removes the snapshot. They are sent from
+// a goroutine, so they continue while the export is blocked on a pipe.
 func (e *exporter) keepSnapshot(ctx context.Context, r api.SnapRequest) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	keep := func() {
@@ -129,9 +132,10 @@ func (e *exporter) keepSnapshot(ctx context.Context, r api.SnapRequest) (stop fu
 	}
 }
 
-// takeSnapshot takes a snapshot, and makes it the content.
+// takeSnapshot takes the export's temporary snapshot, and sets e.content so that the export reads that snapshot instead
+// of the image.
 func (e *exporter) takeSnapshot(ctx context.Context, r api.SnapRequest) error {
-	// An interrupt waits for the answer. Otherwise the snapshot could appear after its removal.
+	// An interrupt does not cancel this request. Otherwise the snapshot could appear after the cleanup has tried to remove it.
 	limited, cancel := e.cleanupContext(ctx, nil)
 	defer cancel()
 	err := api.SnapCreate.Do(limited, e.Site.Host(e.directory), api.SnapCreateRequest{SnapRequest: r})
@@ -143,7 +147,8 @@ func (e *exporter) takeSnapshot(ctx context.Context, r api.SnapRequest) error {
 	return err
 }
 
-// removeSnapshot removes the snapshot of an export that has ended with cause.
+// removeSnapshot removes the temporary snapshot of an export that has ended, and warns the user if that fails. cause is
+// the export's error, or nil.
 func (e *exporter) removeSnapshot(ctx context.Context, r api.SnapRequest, cause error) {
 	ctx, cancel := e.cleanupContext(ctx, cause)
 	defer cancel()
@@ -159,7 +164,8 @@ type piece struct {
 	done   chan struct{}
 }
 
-// copy writes the content's data to the target. It reads ahead, and writes in order.
+// copy writes the data of the exported image or snapshot to target. It runs several reads concurrently, but writes
+// their results in order. It fails if the image or snapshot has changed meanwhile.
 func (e *exporter) copy(ctx context.Context, target *diskfile.Target) error {
 	group, inner := errgroup.WithContext(ctx)
 	pieces := make(chan *piece, readsAheadMax)
@@ -187,7 +193,8 @@ func (e *exporter) copy(ctx context.Context, target *diskfile.Target) error {
 	})
 	err := group.Wait()
 
-	// After a success the content must be unchanged. These two failures may mean that it was removed, or has shrunk.
+	// A successful copy is valid only if the content has not changed. After not_found or a usage error, the same check gives
+	// a better message, because those errors may mean that the image was removed or has shrunk.
 	if code := fault.CodeOf(err); code == "" || code == fault.NotFound || code == fault.Usage {
 		if changed := e.checkUnchanged(ctx); changed != nil {
 			return changed
@@ -196,7 +203,8 @@ func (e *exporter) copy(ctx context.Context, target *diskfile.Target) error {
 	return err
 }
 
-// eachRead calls read for ranges that cover all data, in ascending order.
+// eachRead calls read for byte ranges that together cover all data of the exported image or snapshot, in ascending
+// order. It skips large holes, and checks from time to time that the content has not changed.
 func (e *exporter) eachRead(ctx context.Context, read func(api.ByteRange)) error {
 	ask := func(r api.ContentRequest) (api.DataMap, error) {
 		return api.ContentMap.Call(ctx, e.host(e.directory), r)
@@ -214,14 +222,16 @@ func (e *exporter) eachRead(ctx context.Context, read func(api.ByteRange)) error
 	})
 }
 
-// checkIsDue reports whether an export checks at this read that its content is unchanged, so that it does not fail only
-// at the end. The intervals double, because a replica stops replaying while it walks the image for a check.
+// checkIsDue reports whether an export should check, at the read with this number, that the image has not changed. Such
+// checks let the export of a changing image fail early, and not only at its end. The intervals between them double,
+// because each check makes a replica stop replaying while it walks the image.
 func checkIsDue(reads int) bool {
 	isPowerOfTwo := reads&(reads-1) == 0
 	return reads >= firstCheckReads && isPowerOfTwo
 }
 
-// read fills a piece. After an error the piece is never done.
+// read fetches the range r of the exported image or snapshot into p.data, and closes p.done. After an error, p.done
+// stays open.
 func (e *exporter) read(ctx context.Context, r api.ByteRange, p *piece) (err error) {
 	p.data, err = api.ReadContent(ctx, e.host(e.directory), api.ContentRequest{ContentName: e.content.Name, ByteRange: r})
 	if err != nil {
@@ -231,7 +241,8 @@ func (e *exporter) read(ctx context.Context, r api.ByteRange, p *piece) (err err
 	return nil
 }
 
-// checkUnchanged fails unless all reads so far have seen the state that the export began with.
+// checkUnchanged fails if the exported image or snapshot has changed or was removed since the export began. Otherwise
+// all reads so far have seen the same content.
 func (e *exporter) checkUnchanged(ctx context.Context) error {
 	now, err := api.ContentInfo.Call(ctx, e.host(e.directory), e.content.Name)
 	switch {

@@ -58,8 +58,8 @@ type importer struct {
 	image api.Image
 }
 
-// Import creates an image with the content of a disk, and its directory if that is missing. See [diskfile.Open] for
-// file.
+// Import creates an image with the content of a disk file, device or pipe. It also creates the image's directory if
+// that is missing. See [diskfile.Open] for file.
 func (s Session) Import(ctx context.Context, file string, name events.ImageName, o ImportOptions) (admin.CreatedImage, error) {
 	source, err := diskfile.Open(ctx, file, s.In)
 	if err != nil {
@@ -91,7 +91,9 @@ func (s Session) Import(ctx context.Context, file string, name events.ImageName,
 	return admin.CreatedImage{Image: image, SingleMaster: i.directory.SingleMaster}, err
 }
 
-// inspect checks the source against the format, and returns the size with which the image begins.
+// inspect checks that the source has the format that the user has named, and prepares its conversion if it is not raw.
+// It returns the size with which to create the image. For a raw pipe, whose length is unknown, that is only an initial
+// size.
 func (i *importer) inspect(ctx context.Context, o ImportOptions) (size uint64, err error) {
 	switch o.Format {
 	case "":
@@ -129,7 +131,8 @@ func (i *importer) checkNameIsFree(ctx context.Context) error {
 	return fault.Ignore(fault.NotFound, err)
 }
 
-// prepare finds or creates the directory, and makes sure that the image's two names are free.
+// prepare finds or creates the image's directory, and removes what killed imports of the image have left. It fails
+// unless both the image's final name and the temporary name that it has during the import are free.
 func (i *importer) prepare(ctx context.Context) (err error) {
 	limited, cancel := context.WithTimeout(ctx, i.Timeout)
 	defer cancel()
@@ -140,18 +143,20 @@ func (i *importer) prepare(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	// A client waits in vain if its key may not attach, whereas a command learns that at once.
+	// Probe whether this key may attach. The probe is denied at once, whereas the importing client would wait in vain.
 	err = api.ClientAttach.Do(ctx, i.host(i.directory), api.AttachRequest{Probe: true})
 	if fault.CodeOf(err) == fault.Denied {
 		return err
 	}
-	if err := i.removeLeftovers(ctx, killed); err != nil { // also if the name is taken: a kill may follow the rename
+	// Clean up even if the final name is taken, because an import may have been killed after it had renamed its image.
+	if err := i.removeLeftovers(ctx, killed); err != nil {
 		return err
 	}
 	return i.checkNameIsFree(ctx)
 }
 
-// runAsClient attaches to the directory, imports, and leaves. If that fails, it removes what it has created.
+// runAsClient attaches to the directory as a client, like a gateway, imports the image, and detaches again. If the
+// import fails, it removes the incomplete image, or warns the user that the image may remain.
 func (i *importer) runAsClient(ctx context.Context, r api.ImageCreateRequest) (err error) {
 	folder, removeFolder, err := NewClientFolder()
 	if err != nil {
@@ -183,12 +188,14 @@ func (i *importer) runAsClient(ctx context.Context, r api.ImageCreateRequest) (e
 		i.Console.Warn(fmt.Sprintf("the incomplete image %s may remain (%v): the next import of that name removes it, and so do `%s` and `%s`",
 			temporary, undoErr, clearClient, removeImage))
 	} else if i.stage >= created {
-		_ = i.dismissClient(ctx, api.ClientClear, client.ID()) // it has left, unless it was evicted or its owner has just changed
+		// The owner has normally forgotten the client by now, but not if it was evicted, or if the owner has just changed.
+		_ = i.dismissClient(ctx, api.ClientClear, client.ID())
 	}
 	return err
 }
 
-// run creates the image, fills it, and gives it its name.
+// run creates the image under the temporary name in r, writes the disk to it, and renames it to its final name. It
+// records its progress in i.stage, which tells the caller what to undo after a failure.
 func (i *importer) run(ctx context.Context, r api.ImageCreateRequest) (err error) {
 	if err := i.link.Check(ctx); err != nil {
 		return err
@@ -218,9 +225,10 @@ func (i *importer) run(ctx context.Context, r api.ImageCreateRequest) (err error
 		return err
 	}
 
-	// A snapshot of the directory may have caught a part of the disk, which would soon bear the image's name.
+	// A snapshot of the whole directory may have captured the half-written image. Remove such snapshots, because after the
+	// rename they would pass for snapshots of the complete image.
 	err = cmp.Or(i.removeSnapshots(ctx, i.image), ctx.Err())
-	if fault.CodeOf(err) == fault.Busy { // one is protected or in use
+	if fault.CodeOf(err) == fault.Busy { // a snapshot is protected or in use
 		i.stage = kept
 		return fmt.Errorf("%w; the whole disk is in %s: free its snapshots with `snap unprotect` and `snap remove`, then run `%s`",
 			err, i.image.Name, hints.Command("image", "rename", i.image.Name, i.name.Image))
@@ -240,10 +248,10 @@ func (i *importer) run(ctx context.Context, r api.ImageCreateRequest) (err error
 	return err
 }
 
-// fill writes the disk to the image, and returns its length when all of it is safe. It first tries a parcel, and falls
-// back on the journal.
+// fill writes the disk to the new image, and returns the disk's length once all of it is durable. It first tries to
+// send the content as a parcel, which bypasses the journal, and otherwise uses ordinary writes.
 func (i *importer) fill(ctx context.Context) (length uint64, err error) {
-	if i.source.Size() == 0 { // a pipe could not be read again after a parcel has failed
+	if i.source.Size() == 0 { // the source is a pipe, which could not be read a second time if the parcel failed
 		return i.fillThroughJournal(ctx)
 	}
 	site, err := i.Site.Connect()
@@ -265,7 +273,8 @@ func (i *importer) fill(ctx context.Context) (length uint64, err error) {
 	return i.fillThroughJournal(ctx)
 }
 
-// fillThroughJournal is [importer.fill] with ordinary writes. After a failure it abandons those that are not delivered.
+// fillThroughJournal writes the disk to the new image with ordinary, journaled writes, and returns the disk's length
+// once all of them are durable. After a failure, it drops the writes that have not reached the owner yet.
 func (i *importer) fillThroughJournal(ctx context.Context) (length uint64, err error) {
 	image, err := i.link.Open(ctx, reference(i.image), "", false)
 	if err != nil {
@@ -295,7 +304,8 @@ func (i *importer) fillThroughJournal(ctx context.Context) (length uint64, err e
 	return length, nil
 }
 
-// copy starts the writes of the whole disk, and returns its length.
+// copy submits the writes of the whole disk to a device, and returns the disk's length. The writes may still be in
+// flight when it returns, so the caller must wait for them, and learn their errors, through the device.
 func (i *importer) copy(ctx context.Context, to nbd.Device) (uint64, error) {
 	if i.conversion != nil {
 		advanced := func(at uint64) { i.Progress.Update(at, i.conversion.Size()) }

@@ -34,7 +34,9 @@ func temporaryName(image string) string { return events.DeriveName(image, api.Im
 // clientName returns the name that the directory's owner has for the import of an image.
 func clientName(image string) string { return events.DeriveName(api.ImportClientPrefix+image, "") }
 
-// killedImports returns the absent clients that were importing the image. It fails if one is running, and at a replica.
+// killedImports returns the disconnected clients that earlier imports of this image have left at the directory's owner.
+// The owner needs some time to notice that an import was killed, so killedImports waits up to deathTimeout for
+// connected clients to disconnect. It fails if another import is still running then, or if the directory is a replica.
 func (i *importer) killedImports(ctx context.Context) ([]api.KnownClient, error) {
 	running := func(c api.KnownClient) bool { return c.State == api.ClientConnected || c.State == api.ClientRecovering }
 	deadline := time.Now().Add(deathTimeout)
@@ -52,8 +54,9 @@ func (i *importer) killedImports(ctx context.Context) ([]api.KnownClient, error)
 	}
 }
 
-// removeLeftovers removes the clients and the image of killed imports. Without such a client, an image with the
-// temporary name may be the user's, so the clients go last.
+// removeLeftovers removes what killed imports of this image have left: their clients, and the incomplete image under
+// its temporary name. Only such a client proves that the image is a leftover and not the user's own. So the clients are
+// cleared last, and the proof survives an interruption.
 func (i *importer) removeLeftovers(ctx context.Context, killed []api.KnownClient) error {
 	for _, c := range killed {
 		if err := i.dismissClient(ctx, api.ClientEvict, c.ID); err != nil { // it may hold the image
@@ -71,7 +74,9 @@ func (i *importer) removeLeftovers(ctx context.Context, killed []api.KnownClient
 	return nil
 }
 
-// freeTemporaryName removes the image with the temporary name if it is a leftover, and fails if there is another.
+// freeTemporaryName makes sure that no image has the temporary name that the import needs. leftover says that an
+// earlier import was killed, in which case an image of that name is removed. Otherwise such an image may be the user's,
+// and freeTemporaryName fails.
 func (i *importer) freeTemporaryName(ctx context.Context, leftover bool) error {
 	image, err := api.ImageInfo.Call(ctx, i.host(i.directory), api.ImageRequest{Image: temporaryName(i.name.Image)})
 	switch {
@@ -93,7 +98,8 @@ func (i *importer) dismissClient(
 	return fault.Ignore(fault.NotFound, err)
 }
 
-// undo removes the image of an import that has ended with cause. It returns an error if an incomplete image may remain.
+// undo removes the incomplete image of a failed import. cause is the import's error, or nil after a success. undo
+// returns an error if an incomplete image may remain.
 func (i *importer) undo(ctx context.Context, cause error) error {
 	switch {
 	case i.stage == creating && mayPass(cause): // the image may exist, or appear yet
@@ -104,8 +110,9 @@ func (i *importer) undo(ctx context.Context, cause error) error {
 	return nil
 }
 
-// removeImage removes an import's image, unless it has lost its temporary name: a rename may have been executed although
-// its answer was lost. It also removes the conflict images with the writes that were refused after an eviction.
+// removeImage removes the incomplete image of an import, with its snapshots. It keeps the image if that no longer has
+// its temporary name, because the final rename may have succeeded although its answer was lost. It also removes the
+// import's conflict images, which hold the writes that the owner refused after it had evicted the importing client.
 func (i *importer) removeImage(ctx context.Context, id events.ImageID) error {
 	temporary := temporaryName(i.name.Image)
 	all, err := api.ImageList.Call(ctx, i.host(i.directory), api.Nothing{})
@@ -126,8 +133,8 @@ func (i *importer) removeImage(ctx context.Context, id events.ImageID) error {
 	return fault.Ignore(fault.NotFound, err)
 }
 
-// reference returns what names an image in requests, even if another takes its name: its UUID. Release 0.2.0 has no
-// UUIDs, so there it is the name.
+// reference returns the string by which requests should name an image. That is the image's UUID, which stays correct
+// even if another image takes the name. A site of release 0.2.0 has no UUIDs, so there it is the name.
 func reference(image api.Image) string { return cmp.Or(image.UUID, image.Image) }
 
 func (i *importer) removeSnapshots(ctx context.Context, image api.Image) error {
@@ -141,8 +148,9 @@ func (i *importer) removeSnapshots(ctx context.Context, image api.Image) error {
 	return err
 }
 
-// NewClientFolder creates the temporary folder for a client's front log, and removes those of killed imports. An import
-// locks its folder before it puts anything there.
+// NewClientFolder creates and locks a temporary folder for the local log of an importing client, and returns the folder
+// with a function that removes it. It first removes the folders that killed imports have left. An import locks its
+// folder before it puts anything there, so a folder that has files and is not locked is such a leftover.
 func NewClientFolder() (folder string, remove func(), err error) {
 	entries, _ := os.ReadDir(os.TempDir()) // creating the folder reports the error
 	for _, e := range entries {

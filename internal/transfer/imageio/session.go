@@ -102,8 +102,8 @@ func (s Session) host(d api.Directory) api.Target {
 	})
 }
 
-// mayPass reports whether a restart or a take-over can cause an error. [fault.Internal] counts, because the errors of a
-// closing store have no code.
+// mayPass reports whether an error may be temporary, because the restart of a node or a take-over can cause it. That
+// includes [fault.Internal], because a store that is being closed returns errors without a more specific code.
 func mayPass(err error) bool {
 	switch fault.CodeOf(err) {
 	case fault.NotReady, fault.Timeout, fault.NoQuorum, fault.Fenced, fault.Internal:
@@ -113,7 +113,9 @@ func mayPass(err error) bool {
 	}
 }
 
-// cleanupContext returns a context for undoing work that has ended with err, also after an interrupt.
+// cleanupContext returns a context for cleaning up after work that has ended with err, which may be nil. The context is
+// not canceled with ctx, so the cleanup also runs after an interrupt. Its timeout is short if err shows that the site
+// has stopped answering.
 func (s Session) cleanupContext(ctx context.Context, err error) (context.Context, context.CancelFunc) {
 	timeout := s.Timeout
 	if fault.CodeOf(err) == fault.Timeout {

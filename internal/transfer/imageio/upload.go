@@ -28,7 +28,8 @@ func newUpload(image *gateway.Image, fail context.CancelCauseFunc) *upload {
 	return &upload{Image: image, budget: semaphore.NewWeighted(uploadBytesMax), fail: fail}
 }
 
-// Write is that of an NBD device. It blocks while too much is in flight.
+// Write implements [nbd.Device]. It blocks while too many bytes are in flight, and cancels the import if the write
+// fails.
 func (u *upload) Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
 	weight := min(max(int64(len(p)), writeBytesMin), uploadBytesMax)
 	if err := u.budget.Acquire(ctx, weight); err != nil {
@@ -45,7 +46,7 @@ func (u *upload) Write(ctx context.Context, p []byte, off uint64, fua bool, done
 	})
 }
 
-// finish waits until all writes are answered, and then until they are safe.
+// finish waits until all writes are answered, and then flushes the image to make them durable.
 func (u *upload) finish(ctx context.Context) error {
 	if err := u.budget.Acquire(ctx, uploadBytesMax); err != nil {
 		return err

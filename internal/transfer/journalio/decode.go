@@ -47,7 +47,9 @@ func Decode(r io.Reader, out io.Writer) error {
 	return fileio.WriteJSONLine(out, m)
 }
 
-// decodeRing prints the header of a front log and its frames. For a damaged log it prints the readable frames.
+// decodeRing prints the front log of a journal, a local file that may hold writes which the stream lacks, as lines of
+// JSON: first its header, and then each message. If the log is damaged, decodeRing prints the readable messages, and
+// then returns an error.
 func decodeRing(in io.Reader, out io.Writer) error {
 	file, err := fileio.ReadLimited(in, ring.Bytes)
 	if err != nil {
@@ -81,7 +83,9 @@ func decodeRing(in io.Reader, out io.Writer) error {
 	return nil
 }
 
-// decodeClientLog prints the header of a file of a gateway's front log, and its requests.
+// decodeClientLog prints one file of a gateway's front log, the local log of its requests to an owner, as lines of
+// JSON: first the header, and then each request. If the file is damaged, decodeClientLog prints the readable requests,
+// and then returns an error.
 func decodeClientLog(in io.Reader, out io.Writer) error {
 	file, err := fileio.ReadLimited(in, clientLogBytesMax)
 	if err != nil {
@@ -175,8 +179,9 @@ func shownPartOf(part *events.StreamSnapshotPart) shownPart {
 	return shown
 }
 
-// looksLikeJournal reports whether the start of a message names one of the journal's kinds. That decides which decoder's
-// error to report.
+// looksLikeJournal reports whether the first bytes of a message contain the name of a kind of journal message, "batch"
+// or "tag". If a message can be decoded neither as a journal message nor as a fact, this decides which of the two
+// errors is reported.
 func looksLikeJournal(data []byte) bool {
 	head := data[:min(len(data), 16)]
 	return bytes.Contains(head, []byte("batch")) || bytes.Contains(head, []byte("\xa3tag"))

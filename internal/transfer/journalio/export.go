@@ -59,9 +59,12 @@ type exportResult struct {
 	LeftOut uint64 `json:"messages_left_out"`
 }
 
-// prepare finds the journal and the names of images and snapshots at its start. It takes the current names and undoes
-// the operations of this journal and all later ones. It requests the names before it opens the journal, so changes
-// between the two steps are undone too.
+// prepare opens the journal to export, and works out which names the images and snapshots had at the start of that
+// journal. Entries refer to images and snapshots by number, but an import needs their names.
+//
+// It asks the host for the current names, and then undoes the journal's operations on those names, newest first. For a
+// former journal, which a reset has kept, it first undoes the operations of all later journals. The names are requested
+// before the journal is opened, so that the journal includes every operation that the names reflect.
 func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error {
 	reqCtx, cancel := context.WithTimeout(ctx, e.timeout)
 	defer cancel()
@@ -113,7 +116,7 @@ func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error
 	return nil
 }
 
-// namesNow returns the current names, as the host has listed them.
+// namesNow builds the table of current names from a host's lists of images, snapshots and jobs.
 func namesNow(images []api.Image, snapshots []api.Snapshot, jobs []api.Job) *journaltext.Names {
 	names := journaltext.NewNames()
 	for _, image := range images {
@@ -168,8 +171,9 @@ func (e *exporter) writeTo(ctx context.Context, file string) error {
 	return e.reportOmissions()
 }
 
-// entries calls f for every entry. With SkipUnreadable it reports unreadable messages to leaveOut; otherwise they are
-// an error.
+// entries calls f for every entry of the journal, as entry i of batch b. If the option SkipUnreadable is set, it skips
+// unreadable messages, and reports their sequence numbers to leaveOut unless that is nil. Without the option, an
+// unreadable message is an error.
 func (e *exporter) entries(ctx context.Context, leaveOut func(first, last uint64), f func(b *events.Batch, i int) error) error {
 	if e.SkipUnreadable {
 		return e.journal.readableEntries(ctx, leaveOut, f)
@@ -231,7 +235,8 @@ func (e *exporter) write(ctx context.Context, w io.Writer) error {
 	return nil
 }
 
-// appendLine appends the line of entry i of b to buf, and advances the names past that entry.
+// appendLine appends entry i of batch b to buf as a line of the export, with the names that its images and snapshots
+// had at that time. It then updates e.names with any change of names that the entry makes.
 func (e *exporter) appendLine(buf []byte, b *events.Batch, i int) ([]byte, error) {
 	entry := b.Entries[i]
 	at := b.Position(i)
@@ -246,8 +251,8 @@ func (e *exporter) appendLine(buf []byte, b *events.Batch, i int) ([]byte, error
 	return l.Append(buf)
 }
 
-// createAtomically creates a file atomically with the output of write. The file gets its name only when it is complete, and
-// never replaces another file.
+// createAtomically creates a file with the output of write. The file gets its name only when it is complete, and never
+// replaces another file.
 func createAtomically(path string, write func(io.Writer) error) (err error) {
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
 	if err != nil {

@@ -30,7 +30,7 @@ type ImportOptions struct {
 	SkipBad bool // continue after a bad line
 }
 
-// Import replays an export in a directory, and prints the result.
+// Import reads a journal export from in, executes its entries in the named directory, and prints the result.
 func (s *Session) Import(ctx context.Context, name events.DirectoryName, in io.Reader, o ImportOptions) error {
 	send := func(ctx context.Context, entries []api.ImportEntry) (api.JournalImportReply, error) {
 		ctx, cancel := context.WithTimeout(ctx, s.timeout)
@@ -146,7 +146,9 @@ func (i *importer) importAll(ctx context.Context, in io.Reader) error {
 	return nil
 }
 
-// skipOrStop skips a bad line with --no-error. Otherwise it sends the lines before it and returns err.
+// skipOrStop handles a bad line of the export, whose error is err. If the user has asked to skip bad lines
+// (--no-error), it counts the line and returns nil. Otherwise it sends the queued earlier lines to the host, and
+// returns err.
 func (i *importer) skipOrStop(ctx context.Context, err error) error {
 	if !i.skipBad {
 		if earlier := i.flush(ctx); earlier != nil {
@@ -161,7 +163,8 @@ func (i *importer) skipOrStop(ctx context.Context, err error) error {
 
 var errLine = errors.New("the line cannot be imported")
 
-// addLine queues the entry of a line. An operation is queued when the line of its successful end arrives.
+// addLine queues the entry of an export's line for execution. number is the line's number. An operation has two lines,
+// and is queued only when the second line shows that it has succeeded. Flushes are not imported.
 func (i *importer) addLine(number int, l journaltext.Line) error {
 	event := l.Entry.Event // what to execute; nil for nothing
 	switch e := event.(type) {
@@ -187,7 +190,8 @@ func (i *importer) addLine(number int, l journaltext.Line) error {
 	return i.addEvent(number, l, event)
 }
 
-// addEvent queues the intent or change of a line.
+// addEvent queues event for execution. event is the change of data in the export's line l, or the intent of the
+// operation that l finishes. An event that has no effect on images or snapshots is only counted as left out.
 func (i *importer) addEvent(number int, l journaltext.Line, event events.Event) error {
 	lines, err := importsOf(number, l, event)
 	if err != nil {
@@ -205,7 +209,8 @@ func (i *importer) addEvent(number int, l journaltext.Line, event events.Event) 
 	return nil
 }
 
-// importOfLine encodes an intent or a change with the names from its line.
+// importOfLine encodes an event for an import request, together with the names of its image and snapshot, which it
+// takes from the export's line l. It fails if the line lacks a name that the event needs.
 func importOfLine(number int, l journaltext.Line, event events.Event) (importLine, error) {
 	if !l.Complete(event) {
 		return importLine{}, fmt.Errorf("%w: it does not name its image or snapshot", errLine)
@@ -214,7 +219,8 @@ func importOfLine(number int, l journaltext.Line, event events.Event) (importLin
 	return importLine{number: number, entry: entry}, nil
 }
 
-// enqueue adds a line to the batch. It buffers the parts of a run until the run is complete.
+// enqueue adds a line to the batch that is sent to the host next. p says which part of a run the line's entry is, if
+// any. The parts of a run are held back until the run is complete, and the parts of an incomplete run are dropped.
 func (i *importer) enqueue(p events.Part, l importLine) error {
 	switch {
 	case p.Count == 0: // the entry is no part of a run
@@ -255,8 +261,8 @@ func (i *importer) add(lines ...importLine) {
 	}
 }
 
-// flush sends the batch in requests of bounded size. If the host refuses a line, flush fails or, with skipBad,
-// continues after that line.
+// flush sends the queued lines to the directory's host, in requests of bounded size. If the host refuses a line, flush
+// fails, unless the user has asked to skip bad lines (skipBad). In that case, it continues with the next line.
 func (i *importer) flush(ctx context.Context) error {
 	for len(i.batch) > 0 {
 		var entries []api.ImportEntry
@@ -307,12 +313,13 @@ type startedLine struct {
 	intent events.Event
 }
 
-// finishStarted queues the operations that are unfinished at the end of the file, in the order of their starts. An
-// owner that opened the journal at that point would have finished them.
+// finishStarted queues the operations that the export starts but does not finish, in the order of their starts. They
+// are executed because an owner that opened the journal in that state would finish them too.
 func (i *importer) finishStarted(ctx context.Context) error {
 	for _, at := range slices.Sorted(maps.Keys(i.started)) {
 		started := i.started[at]
-		if _, fills := started.intent.(events.ImageFilled); fills { // an owner records it as failed
+		// The filling of an image from a parcel is the exception: an owner records an unfinished one as failed.
+		if _, fills := started.intent.(events.ImageFilled); fills {
 			continue
 		}
 		lines, err := importsOf(started.number, started.line, started.intent)
@@ -327,14 +334,15 @@ func (i *importer) finishStarted(ctx context.Context) error {
 	return nil
 }
 
-// importsOf returns the events to execute for an intent or a change. Jobs, restore points and schedules belong to their
-// original directory, so only their effect on images and snapshots is imported.
+// importsOf translates an event of the export's line l into the events that an import executes, which may be none.
+// Jobs, restore points and schedules belong to their original directory, so only their effects on images and snapshots
+// are imported. It fails for an event that depends on data which the export does not contain.
 func importsOf(number int, l journaltext.Line, event events.Event) ([]importLine, error) {
 	switch e := event.(type) {
 	case events.JobCreated, events.JobChanged, events.JobConcluded,
 		events.HistoryConfigured, events.RestorePointSet, events.RestorePointsDropped, events.ScheduleSet, events.ScheduleRemoved:
 		return nil, nil
-	case events.SnapshotsFrozen: // the import may have other content
+	case events.SnapshotsFrozen: // the imported snapshots may have other content, so they must not be marked as frozen
 		return nil, nil
 	case events.JobBecameReady:
 		return nil, notImportable("an active commit became ready")
@@ -349,7 +357,10 @@ func importsOf(number int, l journaltext.Line, event events.Event) ([]importLine
 	return []importLine{one}, err
 }
 
-// importsOfDecision returns the plain intents that have the effect of a job's decision.
+// importsOfDecision translates the decision that ends a background job into ordinary operations with the same effect. A
+// completed flatten job becomes a flatten of its image, and any other decision becomes the removal of the snapshots
+// that it lists. It fails for the end of an active commit, the merge of a clone into its parent, which cannot be
+// imported.
 func importsOfDecision(number int, l journaltext.Line, e events.JobDecided) ([]importLine, error) {
 	const byName = 1 // a placeholder ID: images and snapshots are matched by name
 	switch {

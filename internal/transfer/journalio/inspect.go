@@ -94,7 +94,8 @@ func (n *inspection) fail(sequence uint64, format string, args ...any) {
 	}
 }
 
-// checkMessage checks the next message. It returns an error only if printing an entry fails.
+// checkMessage checks that the journal's next message can be decoded and continues the previous message, and adds it to
+// the counts. It records damage in the result, and returns an error only if printing an entry fails.
 func (n *inspection) checkMessage(sequence uint64, data []byte) error {
 	n.Messages++
 	m, err := events.DecodeJournal(data)
@@ -138,7 +139,9 @@ func (n *inspection) checkBatch(sequence uint64, b *events.Batch) error {
 	return nil
 }
 
-// checkPart checks that a part of a run follows the previous part. known is false if the previous entry is unknown.
+// checkPart records an error if the entry at position at is a later part of a run whose earlier parts do not precede
+// it. p says which part of a run the entry is, if any. known is false if the previous entry is unknown, as at the
+// journal's start or after an unreadable message. Missing parts are no error then.
 func (n *inspection) checkPart(sequence uint64, at events.Position, p events.Part, known bool) {
 	if !p.Continues(n.open) {
 		n.voidOpenRun()
@@ -152,7 +155,8 @@ func (n *inspection) checkPart(sequence uint64, at events.Position, p events.Par
 	}
 }
 
-// voidOpenRun counts the parts of the open run as void, because the run will not be completed.
+// voidOpenRun is called when the current run, if there is one, turns out to be cut off. It counts the parts seen so far
+// as void, which means that they have no effect.
 func (n *inspection) voidOpenRun() {
 	if n.open.Count != 0 {
 		n.Void += uint64(n.open.Index) + 1

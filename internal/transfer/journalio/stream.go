@@ -59,8 +59,9 @@ func (j stream) read(parent context.Context, f func(bus.Message) error) error {
 	return err
 }
 
-// readAcrossGaps is like read, but calls missing for each gap and continues after it. trimmed is true if the messages
-// were trimmed during the read, which is not damage.
+// readAcrossGaps calls f for every message of the journal, in order. For each gap, it calls missing with the first and
+// the last missing sequence number, and continues after the gap. trimmed is true if those messages were trimmed from
+// the journal during the read, which is not damage.
 func (j stream) readAcrossGaps(ctx context.Context, missing func(first, last uint64, trimmed bool), f func(bus.Message) error) error {
 	for {
 		err := j.read(ctx, f)
@@ -180,7 +181,9 @@ func (s *Session) Tags(ctx context.Context, name events.DirectoryName) ([]api.Ta
 	return queryOrRead(ctx, s, name, api.JournalTags, stream.tags)
 }
 
-// queryOrRead requests information about a journal from its host. If no host can answer, it reads the stream instead.
+// queryOrRead sends a request for information about a journal to the directory's host. If no host has the directory
+// open, it calls read, which derives the answer from the journal's stream. read gets the error of the request as its
+// last argument.
 func queryOrRead[Reply any](ctx context.Context, s *Session, name events.DirectoryName, request api.HostRequest[api.Nothing, Reply],
 	read func(stream, context.Context, error) (Reply, error),
 ) (reply Reply, err error) {
@@ -200,12 +203,12 @@ func queryOrRead[Reply any](ctx context.Context, s *Session, name events.Directo
 	return read(j, ctx, err)
 }
 
-// status derives the positions of a journal and its followers from the streams. why is the error of the request to the
-// host.
+// status derives the positions of a journal and of its followers directly from the streams, for a directory whose host
+// cannot report them. why is the error of the failed request to the host, and is included in the result.
 func (j stream) status(ctx context.Context, why error) (s api.JournalState, err error) {
 	s = api.JournalState{State: "closed", Error: why.Error(), Bytes: j.state.Bytes}
 	if d, err := api.DirectoryStatus.Call(ctx, api.ToHost(j.bus.Conn(), j.directory.ID), api.Nothing{}); err == nil {
-		s.State = d.State // it has failed
+		s.State = d.State // a host answers, so the directory is not simply closed, but has failed, for example
 	}
 
 	var end events.Mark
@@ -234,8 +237,8 @@ func (j stream) status(ctx context.Context, why error) (s api.JournalState, err 
 // damageMax bounds the unreadable messages that are skipped at one end of a journal.
 const damageMax = 100
 
-// messageFrom returns the first readable message, starting at sequence and moving by step. It returns nil if there is
-// none within damageMax messages.
+// messageFrom returns the first readable journal message that it finds when it starts at sequence and moves by step,
+// which is 1 or -1. It returns nil if damageMax messages in a row are unreadable.
 func messageFrom(ctx context.Context, log *bus.Log, sequence uint64, step int) events.JournalMessage {
 	for range damageMax {
 		m, err := log.Get(ctx, sequence)
@@ -249,7 +252,8 @@ func messageFrom(ctx context.Context, log *bus.Log, sequence uint64, step int) e
 	return nil
 }
 
-// followers returns the journal's followers as POSITIONS records them.
+// followers returns the journal's followers with their commit positions, as the control stream POSITIONS records them.
+// head is the end of the journal, from which their lag is computed.
 func (j stream) followers(ctx context.Context, head events.Mark) ([]api.JournalFollower, error) {
 	all := []api.JournalFollower{}
 	reading, stop := context.WithCancel(ctx)
@@ -316,8 +320,9 @@ func (s *Session) ListKept(ctx context.Context, name events.DirectoryName) (all 
 	return all, bytes, err
 }
 
-// keptJournals returns the former journals that resets have kept, oldest first, and their total size. Each occupies a
-// contiguous range of the directory's KEPT stream.
+// keptJournals returns the former journals of a directory, oldest first, and their total size. A former journal is one
+// that was kept when the directory's journal was reset. All of them are stored in the directory's KEPT stream, each in
+// a contiguous range of messages.
 func (j stream) keptJournals(ctx context.Context, name events.DirectoryName) (all []formerJournal, bytes uint64, err error) {
 	j.name = events.KeptStream(name, j.directory.ID)
 	log, err := j.bus.ExistingLog(ctx, j.name)
@@ -366,7 +371,8 @@ type formerJournal struct {
 	stream
 }
 
-// findKept returns the former journal named kept, and all later journals including the current one.
+// findKept returns the former journal whose name is kept, from among those that were kept when the directory's journal
+// was reset. It also returns all later journals, oldest first, ending with the current journal j.
 func (j stream) findKept(ctx context.Context, name events.DirectoryName, kept string) (former stream, later []stream, err error) {
 	all, _, err := j.keptJournals(ctx, name)
 	if err != nil {
@@ -383,6 +389,8 @@ func (j stream) findKept(ctx context.Context, name events.DirectoryName, kept st
 	return all[i].stream, append(later, j), nil
 }
 
+// describe returns the former journal's name, its number of messages, and the positions of its first and last readable
+// messages.
 func (f formerJournal) describe(ctx context.Context) (KeptJournal, error) {
 	k := KeptJournal{Name: f.name, Messages: f.state.Last + 1 - f.state.First}
 	log, err := f.bus.ExistingLog(ctx, f.stream.name)

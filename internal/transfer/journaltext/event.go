@@ -87,7 +87,8 @@ const (
 	whole detail = true  // all, in base64
 )
 
-// addEvent adds an event's kind and fields.
+// addEvent adds the kind of a journal event to the JSON object, and then each of the event's fields under its name in
+// snake case. how says whether data are shown in full, or only by their first bytes.
 func (o *object) addEvent(e events.Event, how detail) {
 	o.add("kind", Kind(e))
 	v := reflect.ValueOf(e)
@@ -140,7 +141,8 @@ func (f fields) takeOptional(name string, into any) error {
 	return f.take(name, into)
 }
 
-// checkEmpty rejects unread members, which would otherwise be lost.
+// checkEmpty fails if the JSON object has a member that no call has read, because the content of that member would be
+// lost silently.
 func (f fields) checkEmpty() error {
 	for name := range f {
 		return fmt.Errorf("%w: %.40q is not known here", ErrEvent, name)
@@ -162,7 +164,8 @@ func (f fields) takeEvent(allowed []events.Event) (events.Event, error) {
 	return nil, fmt.Errorf("%w: kind %.40q cannot be here", ErrEvent, kind)
 }
 
-// takeFields reads each field of the event v from the member that is named after it, and returns the event.
+// takeFields fills v, a settable struct of an event's type, from the JSON object, and returns the event. Each field is
+// read from the member that has the field's name in snake case, and that member is removed from f.
 func (f fields) takeFields(v reflect.Value) (events.Event, error) {
 	for i := range v.NumField() {
 		name := snake(v.Type().Field(i).Name)
@@ -267,7 +270,8 @@ func (s Shown) MarshalJSON() ([]byte, error) {
 	return json.Marshal(o)
 }
 
-// headOf returns the members that precede an event: position, version, part and client.
+// headOf returns a JSON object with those members of an entry's text form that precede its event: the position, the
+// version, the part of a run, and the client's request and notice. Members with a zero value are left out.
 func headOf(p events.Position, e events.Entry) object {
 	var o object
 	if p != 0 { // a request in a front log has none
@@ -297,7 +301,8 @@ type notice struct {
 	Mode string `json:"mode,omitempty"`
 }
 
-// addClient adds an entry's request and notice.
+// addClient adds to the JSON object what an entry says about a client, if anything: the client's request that has
+// caused the entry, and the notice, which records a change such as the client's hold on an image.
 func (o *object) addClient(e events.Entry) {
 	if e.Request != (events.Request{}) {
 		o.add("request", request(e.Request))
@@ -311,7 +316,8 @@ func (o *object) addClient(e events.Entry) {
 	}
 }
 
-// takeClient reads what addClient adds.
+// takeClient reads the optional members "request" and "notice", which describe the client of an entry, into e. It is
+// the inverse of [object.addClient].
 func (f fields) takeClient(e *events.Entry) error {
 	var n *notice
 	if err := f.takeOptional("request", &e.Request); err != nil {

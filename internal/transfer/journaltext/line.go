@@ -85,7 +85,8 @@ func (l *Line) UnmarshalJSON(text []byte) error {
 	return l.check()
 }
 
-// check enforces the constraints of the binary form, and the bounds on data.
+// check refuses a parsed line whose entry could not be in a journal: one with an invalid part number, an empty or
+// overflowing range, a value that the binary encoding rejects, or data of an invalid length.
 func (l *Line) check() error {
 	p := l.Entry.Part
 	validPart := p.Count >= 2 && p.Count <= events.PartsMax && p.Index < p.Count
@@ -118,7 +119,8 @@ func checkLength(what string, n, most int) error {
 	return nil
 }
 
-// Append appends the line to b as a file holds it.
+// Append appends the line to b in the form of an export file: the length of the JSON document, a space, the document,
+// and a newline.
 func (l Line) Append(b []byte) ([]byte, error) {
 	text, err := l.object().MarshalJSON()
 	if err != nil {

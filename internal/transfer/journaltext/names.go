@@ -45,9 +45,10 @@ func (n *Names) AddImage(image events.ImageID, name string) {
 // AddSnapshot sets the name of a snapshot.
 func (n *Names) AddSnapshot(snapshot events.SnapshotID, name string) { n.snapshots[snapshot] = name }
 
-// IntentOf returns the intent of the operation that an entry starts or ends, and for any other entry the event
-// itself. It returns nil for the end of an operation that failed or whose start is unknown. For the run of a schedule
-// it returns the snapshots.
+// IntentOf returns the change that a journal event stands for. For the start or the end of an operation, that is the
+// operation's intent. For any other event, it is the event itself. IntentOf returns nil for the end of an operation
+// that has failed, or whose start [Names.Advance] has not seen. If the operation is a run of a snapshot schedule, the
+// result is the creation of its snapshots.
 func (n *Names) IntentOf(e events.Event) events.Event {
 	switch e := e.(type) {
 	case events.OperationStarted:
@@ -61,7 +62,8 @@ func (n *Names) IntentOf(e events.Event) events.Event {
 	return e
 }
 
-// Of returns the names that an event refers to. Call it before [Names.Advance] for that event.
+// Of returns the names of the images and snapshots to which a journal event refers, as they were before the event. Call
+// it before [Names.Advance] for that event.
 func (n *Names) Of(e events.Event) Named {
 	switch e := n.IntentOf(e).(type) {
 	case events.ImageCreated:
@@ -120,8 +122,9 @@ func first(names []string) string {
 	return ""
 }
 
-// Advance applies an entry to the names. It returns the entry's intent for [Names.Undo], or nil if the entry starts an
-// operation or ends one without effect.
+// Advance updates the names of images and snapshots with the journal event at position at. It returns the change that
+// took effect, in a form that [Names.Undo] accepts. It returns nil if the event only starts an operation, or ends an
+// operation that has failed or whose start is unknown.
 func (n *Names) Advance(at events.Position, e events.Event) events.Event {
 	intent := n.IntentOf(e)
 	n.since = cmp.Or(n.since, at)
@@ -160,8 +163,9 @@ func (n *Names) Advance(at events.Position, e events.Event) events.Event {
 	return n.advanceJob(at, intent)
 }
 
-// Undo reverts an intent that [Names.Advance] returned. Names that the intent removed without recording them stay
-// unknown.
+// Undo reverts the change of names that an intent has made, so that the names are as they were before it. The intent
+// must be a result of [Names.Advance]. If the intent has removed a name without recording that name, as the removal of
+// an image does, the name stays unknown.
 func (n *Names) Undo(intent events.Event) {
 	switch e := intent.(type) {
 	case events.ImageCreated:
@@ -185,7 +189,8 @@ func (n *Names) Undo(intent events.Event) {
 	}
 }
 
-// rename replaces one of an image's names, and keeps its place among them if it can.
+// rename replaces the name from with the name to in an image's list of names. The new name takes the old name's place
+// in the list, unless the list lacks the old name or has the new name already.
 func (n *Names) rename(image events.ImageID, from, to string) {
 	names := n.images[image]
 	i := slices.Index(names, from)
@@ -208,8 +213,8 @@ type job struct {
 	taken        []string       // the image's names after a pivot, saved when the pivot is undone
 }
 
-// pivot is the decision that gives a clone its parent's names. It has the numbers of both images, if earlier entries
-// provide them.
+// pivot is the decision that ends an active commit: a clone replaces its parent, and takes the parent's names. It has
+// the IDs of both images if earlier entries provide them, and otherwise zeroes.
 type pivot struct {
 	events.JobDecided
 	clone, parent events.ImageID
@@ -219,12 +224,14 @@ type pivot struct {
 // are unknown.
 type earlyRestore struct{ events.ImageRestored }
 
-// AddJob records the name of a job's image and, for an active commit, of its parent.
+// AddJob records the current name of the image on which a background job works. If the job is an active commit, which
+// merges a clone into its parent, parent is the name of that parent.
 func (n *Names) AddJob(id, image, parent string) {
 	n.jobs[id] = job{name: image, parent: parent}
 }
 
-// ofJob returns the names that an intent about a job or a restore refers to. It returns false for any other intent.
+// ofJob returns the names of the image and the snapshots to which an intent refers, if the intent concerns a background
+// job or the restore of an image. For any other intent, it returns false.
 func (n *Names) ofJob(intent events.Event) (Named, bool) {
 	var named Named
 	var number events.Position
@@ -252,7 +259,10 @@ func (n *Names) ofJob(intent events.Event) (Named, bool) {
 	return named, true
 }
 
-// advanceJob is [Names.Advance] for the intents about jobs and restores. started is where the intent's operation began.
+// advanceJob updates the names for an intent that concerns a background job or the restore of an image, and ignores
+// other intents. started is the position at which the intent's operation began, which is also the ID of a job that the
+// intent creates. advanceJob returns the value to pass to [Names.Undo]: the intent itself, or a wrapper if the undo
+// needs more information.
 func (n *Names) advanceJob(started events.Position, intent events.Event) events.Event {
 	switch e := intent.(type) {
 	case events.JobCreated:
@@ -279,7 +289,10 @@ func (n *Names) advanceJob(started events.Position, intent events.Event) events.
 	return intent
 }
 
-// advancePivot gives the clone its parent's names and place among the clones, if the job's creation has been seen.
+// advancePivot updates the names for a pivot: the end of an active commit, at which a clone replaces its parent. The
+// clone takes the parent's names, the parent's own parent, and the parent's other clones. Nothing changes if the clone
+// is unknown, because the entry that created the job was not seen. advancePivot returns the decision with the IDs of
+// both images, for [Names.Undo].
 func (n *Names) advancePivot(e events.JobDecided) pivot {
 	j := n.jobs[e.Job.String()]
 	p := pivot{JobDecided: e, clone: j.image, parent: n.parents[j.image]}
@@ -287,7 +300,7 @@ func (n *Names) advancePivot(e events.JobDecided) pivot {
 		return p
 	}
 
-	n.images[p.clone] = j.taken // in case the parent's names are not known
+	n.images[p.clone] = j.taken // the names that undoPivot has saved, in case the parent's names are not known
 	if len(n.images[p.parent]) > 0 {
 		n.images[p.clone] = n.images[p.parent]
 	}
@@ -301,8 +314,12 @@ func (n *Names) advancePivot(e events.JobDecided) pivot {
 	return p
 }
 
-// undoJob is [Names.Undo] for the intents about jobs and restores. A restore whose point was seen needs no undo: it set
-// the names of an earlier time, and undoing the entries since then leaves those unchanged.
+// undoJob reverts the change of names that an intent about a background job or the restore of an image has made.
+//
+// A restore gives an image the names that it had at an earlier point of the journal. If that point is among the entries
+// that were seen, nothing needs to be reverted: the names are already those of that point, and undoing the entries in
+// between leaves them unchanged. If the point is earlier (an earlyRestore), the image's names are unknown, and are
+// dropped.
 func (n *Names) undoJob(intent events.Event) {
 	switch e := intent.(type) {
 	case events.JobBecameReady:
@@ -316,7 +333,9 @@ func (n *Names) undoJob(intent events.Event) {
 	}
 }
 
-// undoPivot gives the clone its own name back, and the parent the names that the clone took.
+// undoPivot reverts the change of names at a pivot: the end of an active commit, at which a clone replaces its parent
+// and takes the parent's names. The clone gets its own name back. The parent, if its ID is known, gets back the names
+// that the clone took.
 func (n *Names) undoPivot(p pivot) {
 	j := n.jobs[p.Job.String()]
 	j.image = cmp.Or(p.clone, n.imageNamed(j.parent))
@@ -324,7 +343,7 @@ func (n *Names) undoPivot(p pivot) {
 		clear(n.images) // the clone may be any image, and a missing name is better than a wrong one
 		return
 	}
-	j.taken = n.images[j.image]
+	j.taken = n.images[j.image] // saved for advancePivot, when the journal is read forward again
 	n.jobs[p.Job.String()] = j
 	delete(n.images, j.image)
 	n.AddImage(j.image, j.name)
