@@ -49,8 +49,8 @@ func probeNew(to api.Target, service string) api.Target {
 }
 
 // seat returns the target for requests to the host of a seat, or to the site's services if seat is zero. The target
-// connects to the site on first use. It sends each request in the "taken" exchange, in which a timeout tells whether
-// the request may have been executed. explain rewords the error of a failed request.
+// connects to the site on first use. It sends even plain requests with the handshake that lets only one instance of the
+// service execute them; see [api.Route.Taking]. explain rewords the error of a failed request.
 func (c *Client) seat(seat events.SeatID, explain func(context.Context, api.Declaration, error) error) api.Target {
 	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
 		b, err := c.Connect()

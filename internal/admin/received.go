@@ -41,8 +41,8 @@ func (c *Client) AwaitReceived(ctx context.Context, d api.Directory, when events
 }
 
 // receivedUntil returns the time up to which a replica's journal has all changes of its primary, given the replica's
-// status. That is at least the time of the last entry received. If the replica has received everything that the primary
-// announced, it is the time at which the primary was last heard.
+// status. That is at least the time of the last entry received. It can be later if the replica has received everything
+// that the primary announced, but never later than the time at which the primary was last heard.
 func receivedUntil(s api.Status, now time.Time) events.Instant {
 	var silence float64
 	switch {

@@ -66,7 +66,7 @@ func (c *Client) surveyOf(ctx context.Context, m overview.Map, rows []overview.R
 }
 
 // MirrorStates returns the mirroring state of the directories that args selects. args is empty for the whole site, or
-// has one POOL or POOL/DIR.
+// names one pool, directory or tree.
 func (c *Client) MirrorStates(ctx context.Context, args []string) ([]overview.Mirror, error) {
 	dirs, err := c.Directories(ctx, args)
 	if err != nil {

@@ -107,8 +107,9 @@ type ScrubStatus struct {
 	Overdue bool `json:"overdue"`
 }
 
-// Repaired returns when a repair last changed this site's copies, or zero. Replicas and clones ask their source for it,
-// because they may have copied the bytes from before the repair. s may be nil.
+// Repaired returns the time of the last repair, or zero. That is s.Corrected, or the end of the last scrub if that
+// scrub has repaired blocks and ended later. Replicas and clones ask their sources for this time, because they may have
+// copied the bytes from before the repair. s may be nil.
 func (s *ScrubStatus) Repaired() events.Instant {
 	switch {
 	case s == nil:

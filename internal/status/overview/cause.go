@@ -54,8 +54,7 @@ func (c Cause) Also() string {
 	return strings.Join(slices.Sorted(maps.Keys(names)), ", ")
 }
 
-// effect says that the condition in the field of brings about the conditions in the field follows, for the same
-// directories or the same subject.
+// effect pairs a condition with the conditions that it brings about, for the same directories or the same subject.
 type effect struct {
 	of      condition.Name
 	follows []condition.Name

@@ -29,7 +29,8 @@ func (m Map) PeerAt(at hints.Place) (PoolPeer, bool) {
 }
 
 // IsHere reports whether at, the site that a command addresses, is this site. It compares the addresses if at has an
-// address, and else the names. It returns false if at also matches a peer, or if this site's identity is unknown.
+// address, and else the names. A site that reports no address of its own matches any address. IsHere returns false if
+// at also matches a peer, or if this site's identity is unknown.
 func (m Map) IsHere(at hints.Place) bool {
 	switch {
 	case m.Site.UUID == "", len(m.peersAt(at)) > 0:

@@ -13,9 +13,9 @@ import (
 )
 
 // refusalWarnings reports each image from which a client was evicted or that lacks writes that a client has answered.
-// It also reports each conflict image, which preserves refused writes. The subject of each warning is the image and not
-// the directory, so that a warning that an operator has left unresolved does not hide a new warning about another
-// image.
+// It also reports each conflict image, which preserves writes that were refused or that a resync gave up. The subject
+// of each warning is the image and not the directory, so that a warning that an operator has left unresolved does not
+// hide a new warning about another image.
 func (row Row) refusalWarnings() (found []Warning) {
 	warn := func(c condition.Name, image string, superseded bool, what, why string) {
 		image = imagePath(row.Directory, image)

@@ -191,8 +191,8 @@ func (c sharedChoice) remedy(all []Mirror) hints.Remedy {
 	return r
 }
 
-// givenUpFor describes what is discarded if the history of the site keep is kept for all directories in g, as in "2G in
-// 3 directories at b, 1 in use".
+// givenUpFor describes what is discarded if the history of the site keep is kept for all directories in g, as in "2GiB
+// in 3 directories at b, 1 in use".
 func (g Splits) givenUpFor(keep string) string {
 	var site string
 	var bytes uint64

@@ -40,7 +40,7 @@ func listingConflicts(c *cli, cmd *cobra.Command) *cobra.Command {
 }
 
 // removingConflicts adds --conflicts to cmd, which is `image remove`. With that flag, the command removes all conflict
-// images of a directory, a tree or a pool. A conflict image keeps writes that the owner has refused.
+// images of a directory, a tree or a pool. A conflict image keeps writes that were refused, or that a resync gave up.
 func removingConflicts(c *cli, cmd *cobra.Command) *cobra.Command {
 	cmd.Long += `
 
@@ -59,8 +59,8 @@ the only copy of their writes, so on a terminal it asks first.`
 	return withConflicts(c, cmd, "remove all conflict images of a directory, a tree or a pool", c.removeConflicts)
 }
 
-// findConflicts looks for conflict images, which keep writes that the owner has refused, in the directories that args
-// select. It returns an answer for each directory that has such images, or that could not be asked.
+// findConflicts looks for conflict images in the directories that args select. It returns an answer for each directory
+// that has such images, or that could not be asked.
 func (c *cli) findConflicts(ctx context.Context, s *admin.Client, args []string) ([]admin.Answer[[]admin.Conflict], error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
@@ -76,8 +76,8 @@ func (c *cli) findConflicts(ctx context.Context, s *admin.Client, args []string)
 	return found, err
 }
 
-// listConflicts carries out `image list --conflicts`: it prints the images that keep writes that the owner has refused.
-// If a directory could not be asked, it prints the images of the other directories and then fails.
+// listConflicts carries out `image list --conflicts`: it prints the images that keep writes that were refused, or that
+// a resync gave up. If a directory could not be asked, it prints the images of the other directories and then fails.
 func (c *cli) listConflicts(ctx context.Context, s *admin.Client, args []string) error {
 	found, err := c.findConflicts(ctx, s, args)
 	if err != nil {
@@ -114,9 +114,9 @@ func conflictRows(t *term.Table, all []admin.Conflict) {
 	}
 }
 
-// removeConflicts carries out `image remove --conflicts`: it finds the images that keep writes that the owner has
-// refused, asks for confirmation, and removes them. It removes only the images that it found before the question, so an
-// image that appears while the user thinks is kept.
+// removeConflicts carries out `image remove --conflicts`: it finds the conflict images, asks for confirmation, and
+// removes them. It removes only the images that it found before the question, so an image that appears while the user
+// thinks is kept.
 func (c *cli) removeConflicts(ctx context.Context, s *admin.Client, args []string) error {
 	scope, err := admin.ParsePoolScope(args[0])
 	if err != nil {
@@ -149,8 +149,8 @@ func (c *cli) removeConflicts(ctx context.Context, s *admin.Client, args []strin
 	return c.reportTree(r, treeRule{})
 }
 
-// removeConflictsOf removes the given conflict images, which keep refused writes, from the directory m. It goes on
-// after a failure. It records the removed names and the first error in m, for the report on all directories.
+// removeConflictsOf removes the given conflict images from the directory m. It goes on after a failure. It records the
+// removed names and the first error in m, for the report on all directories.
 func (c *cli) removeConflictsOf(ctx context.Context, m *treeMember, images []admin.Conflict) {
 	directory := events.DirectoryName{Pool: m.Pool, Path: m.Path}
 	removed := []string{}

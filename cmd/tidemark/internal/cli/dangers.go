@@ -103,8 +103,9 @@ func (c *cli) addQuestions(root *cobra.Command) {
 	})
 }
 
-// askAbout finds out what a command line would destroy, shows that, and asks the user to confirm. It also asks if the
-// losses cannot be determined, but not if nothing would be lost. It returns nil if the command may run.
+// askAbout finds out what a command line would destroy, shows that, and asks the user to confirm. It does not ask if
+// nothing would be lost. If the losses cannot be determined, it asks too, unless the cause is an error that the command
+// will report itself, such as an unknown name. It returns nil if the command may run.
 func (c *cli) askAbout(ctx context.Context, d danger, in invocation) error {
 	if _, err := in.site.Connect(); err != nil {
 		return err

@@ -305,8 +305,8 @@ func (in invocation) image(ctx context.Context) (api.Image, error) {
 }
 
 // imageLoss returns the warning that `image remove` shows before it asks for confirmation. It returns no warning if
-// only one of an image's several names is removed. A conflict image, which keeps writes that the owner has refused,
-// gets a warning of its own.
+// only one of an image's several names is removed. A conflict image, which keeps writes that were refused or that a
+// resync gave up, gets a warning of its own.
 func imageLoss(ctx context.Context, in invocation) ([]string, error) {
 	if in.has("conflicts") { // removeConflicts asks by itself, with the list of images
 		return nil, nil

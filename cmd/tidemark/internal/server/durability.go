@@ -179,8 +179,8 @@ func queryMonitor[Page any](ctx context.Context, monitor, path string) (Page, er
 }
 
 // raiseDurability sets the durability to quorum, and fails if the operator has chosen relaxed. It is called for a site
-// with replicated streams. The durability sync promises that acknowledged data is on disk. A replicated stream keeps
-// that promise only if each server syncs each message, which is what quorum requires.
+// with replicated streams. The durability sync promises that a flush is answered only once the data is on disk. A
+// replicated stream keeps that promise only if each server syncs each message, which is what quorum requires.
 func (cfg *Config) raiseDurability() error {
 	if cfg.durability == durabilityRelaxed {
 		return fault.New(fault.Usage, "--durability relaxed: the nodes of this site replicate its streams, and sync all that they acknowledge: leave it out, or say quorum")
