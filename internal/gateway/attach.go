@@ -225,9 +225,9 @@ func (l *link) attach(
 	return conn, reply, doubtSplitBrain(answered, c.nc, err)
 }
 
-// reconcile compares the owner's reply to an attach with what the client has written. It records a loss for each image
-// whose acknowledged writes the owner lacks and the front log cannot replay. Then it durably stores the owner's history
-// and position, so that the client never returns to a replaced primary.
+// reconcile compares the owner's reply to an attach with what the client has written. At a gateway, it records a loss
+// for each image whose acknowledged writes the owner lacks and the front log cannot replay. Then it durably stores the
+// owner's history and position, by which the client later recognizes a primary that this one has replaced.
 func (l *link) reconcile(reply api.AttachReply) error {
 	// lastCommon is the last position that the client's history shares with the owner's. If the owner lacks nothing,
 	// it is ongoing, the highest possible value.

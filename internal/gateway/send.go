@@ -358,9 +358,8 @@ func (l *link) granted() (all []*hold) {
 }
 
 // renumber gives the open images, and the writes that wait for the right to write them, the ids that the function
-// renumber returns. An image gets a new id if its creation is replayed and the old id is taken by then. granted lists
-// further holds to change, which perhaps only a queued request still refers to. The link's leases are dropped, because
-// they name the old ids.
+// renumber returns. An image may get a new id when its creation is replayed. granted lists further holds to change,
+// which perhaps only a queued request still refers to. The link's leases are dropped, because they name the old ids.
 func (l *link) renumber(granted []*hold, renumber func(events.ImageID) events.ImageID) {
 	all := l.holds
 	l.holds = map[clienttable.Subject]*hold{}

@@ -45,8 +45,8 @@ func (s *site) resolve(ctx context.Context, nc *nats.Conn, name events.Directory
 }
 
 // callOwner runs call with the address of a directory's owner. *id is the directory's last known id at the site, or
-// empty. If no owner responds at that id, callOwner asks the policy service for the current id, stores it in *id, and
-// runs call with that. Policy is asked only then, because it may itself be down.
+// empty. If it is empty, or no owner responds at that id, callOwner asks the policy service for the current id, stores
+// it in *id, and runs call with that. Policy is asked only then, because it may itself be down.
 func (s *site) callOwner(
 	ctx context.Context, nc *nats.Conn, name events.DirectoryName, id *events.DirectoryID, call func(owner api.Target) error,
 ) (err error) {

@@ -66,8 +66,8 @@ func tune(ctx context.Context, g goal, set func(percent int) int, idle *idler) {
 }
 
 // next returns the heap size at which to collect again, after a collection that has left live bytes in use. That is
-// twice the live bytes, or the previous goal g if that is larger. The previous goal decays by half every
-// halvingInterval.
+// twice the live bytes, or what is left of the previous goal g if that is more. The previous goal counts only up to
+// retainedMax, and decays by half every halvingInterval.
 func (g goal) next(now time.Time, live float64) goal {
 	live = max(live, liveMin)
 	halvings := now.Sub(g.decided).Seconds() / halvingInterval.Seconds()

@@ -100,8 +100,8 @@ func (s *sourceState) taken(window int64) (bytes int64, urgent bool) {
 
 // dateHeads is called for each frame from a sending process (the source). It updates s.headsAt, the time up to which
 // the source's heads are known to have arrived. A head says how far a journal reaches. A source holds heads back if its
-// previous frame had to wait for flow control, or if the frame is full. So only a frame for which neither is true
-// advances headsAt. dateHeads also records whether this frame had to wait.
+// previous frame had to wait for flow control, or if the frame is full. So after the first frame, only a frame for which
+// neither is true advances headsAt. dateHeads also records whether this frame had to wait.
 //
 // before is the arrival time of the previous frame, or zero for the first frame. roomLeft means that heads have not
 // filled this frame.

@@ -159,7 +159,7 @@ const connectTimeout = 5 * time.Second
 
 // Visit opens a short-lived connection to a peer site, for a few requests. The requests should use the returned context
 // visit, which ends if the peer's NATS does not permit one of them. The function leave closes the connection, as does
-// the end of ctx. The parameter from goes into the connection's name, from which the peer derives its permissions.
+// the end of ctx. The parameter from is this site's name, and goes into the connection's name.
 func (d Dialer) Visit(
 	ctx context.Context, peer events.PeerAdded, from string,
 ) (nc *nats.Conn, visit context.Context, leave func(), err error) {

@@ -294,7 +294,7 @@ func (r record) opened(f finding, v *view) []entry {
 
 // retained returns the entries that the record still needs: those of open problems, and a few of ended problems. An
 // ended problem is kept until its end has been sent, and for endedRetention, so that a return of the problem is
-// recognized.
+// recognized. But it is kept only while it is among the last endedMax entries.
 func (r record) retained(now time.Time) (kept []entry) {
 	for i, e := range r.Entries {
 		amongLast := len(r.Entries)-i <= endedMax
