@@ -34,7 +34,7 @@ type DirectoryCreated struct {
 	// which earlier releases understand too.
 	DefaultMasters int `json:"default_masters,omitempty"`
 	// MirrorDefaults are the defaults that were set at the time for the paths that contain the directory, or nil. They
-	// take effect through a [DirectoryConfigured].
+	// take effect through a [DirectoryConfigured], which earlier releases understand too.
 	MirrorDefaults *MirrorDefaults `json:"mirror_defaults,omitempty"`
 }
 

@@ -70,8 +70,11 @@ type HeadAdvanced struct {
 	// Disconnected names the clients that the journal no longer waits for. The entries that they need may have been
 	// trimmed, so each must sync again.
 	Disconnected []string `json:"disconnected,omitempty"`
-	// Pressed is set if the journal is short of space. Its clients should then checkpoint and report their positions at
-	// once, so that it can be trimmed, and so that the owner can distinguish them from unreachable clients.
+	// Pressed asks the followers to checkpoint and report their positions at once, so that the journal can be trimmed, and
+	// so that the owner can distinguish them from unreachable followers. It need not mean that space is short. The owner
+	// sets it if a quarter of the journal's size limit has been written since the last such head, and the journal still
+	// holds that much. While the journal is at least half full, the owner also sets it if a second has passed since the
+	// last such head. It is never set for a journal without a size limit.
 	Pressed bool `json:"pressed,omitempty"`
 	// Confirm is set if flushes wait until a follower at another site has reported how far its own journal is safe.
 	Confirm bool `json:"confirm,omitempty"`

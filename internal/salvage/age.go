@@ -25,7 +25,8 @@ func (s *source) checkpointWritten() events.Instant {
 		return at
 	}
 	// The journal lacks the write. If the write belongs to the newest tag, its primary was still running at the checkpoint,
-	// so the checkpoint's time is used. Otherwise the newest claim has noted the time of the last write before it.
+	// so the checkpoint's time is used. Otherwise only the newest claim can have the time. A claim notes it only if the
+	// primary was replaced by a forced promotion, so the result is usually zero.
 	if last > newest.Mark.Position {
 		return s.store.Applied().Time
 	}

@@ -75,9 +75,10 @@ func (p *Poller) Next(ctx context.Context, d time.Duration, settled bool) bool {
 	return p.NextOr(ctx, d, settled, nil)
 }
 
-// NextOr waits until the caller's next periodic check is due, and reports false if ctx has ended. It waits for d. If
-// settled is true, the last check left nothing to do, so NextOr also waits until the poller's signal has announced a
-// change since that check began. Both waits end at once when sooner is closed. sooner may be nil.
+// NextOr waits until the caller's next periodic check is due, and reports false if ctx has ended. It waits for d,
+// rounded up as by [Until]. If settled is true, the last check found nothing that time alone can change, so NextOr also
+// waits until the poller's signal has announced a change since that check began. Both waits end at once when sooner is
+// closed. sooner may be nil.
 func (p *Poller) NextOr(ctx context.Context, d time.Duration, settled bool, sooner <-chan struct{}) bool {
 	select {
 	case <-After(d):

@@ -336,7 +336,8 @@ func (i *importer) finishStarted(ctx context.Context) error {
 
 // importsOf translates an event of the export's line l into the events that an import executes, which may be none.
 // Jobs, restore points and schedules belong to their original directory, so only their effects on images and snapshots
-// are imported. It fails for an event that depends on data which the export does not contain.
+// are imported. It fails for an event that depends on data which the export does not contain, such as the restore of an
+// image, and for a line that lacks a name which the event needs.
 func importsOf(number int, l journaltext.Line, event events.Event) ([]importLine, error) {
 	switch e := event.(type) {
 	case events.JobCreated, events.JobChanged, events.JobConcluded,
