@@ -36,7 +36,8 @@ func (in *Integrity) Find(number uint64, sum Checksum) ([]byte, error) {
 		case r.data != nil && sum.Fits(r.actual):
 			return r.data, nil
 		case r.state == BlockBad:
-			_, _ = in.Recheck(e.id, e.index, e.blocks) // a read or a scrub finds it again
+			// Recheck records the damage. If it fails, a later read or scrub finds the bad block again.
+			_, _ = in.Recheck(e.id, e.index, e.blocks)
 		}
 	}
 	return nil, err

@@ -61,7 +61,8 @@ func (t *changes) beforeWrite(img *Image, c *change) {
 	}
 	first, count := Objects(c.offset, c.length, img.objectSize)
 	for index := first; index < first+count; index++ {
-		if c.kind == discarding && !img.active.everChanged(index) { // mkfs discards whole disks
+		// Discarding an object that was never changed alters nothing. Skip it, because mkfs discards whole disks.
+		if c.kind == discarding && !img.active.everChanged(index) {
 			continue
 		}
 		if changed.objects[index] == nil {
@@ -96,6 +97,7 @@ func (t *changes) beforeRebase(img *Image, next *layer) {
 		differing := newObjectBitmap(img.objectSize)
 		markDifferences(differing, next, old, index)
 		changed.add(index, differing)
+		// Skip to the next object that either content may have changed. Beyond the old end, only the new content counts.
 		if index+1 < old.objects.count {
 			index = min(next.nextIndex(index), old.nextIndex(index))
 		} else {

@@ -409,7 +409,7 @@ func (rs *records) checkImages(layers map[LayerID]*LayerRecord) (map[events.Imag
 		if badNumber || badLayer {
 			return nil, corrupt("image %d contradicts others", img.ID)
 		}
-		// The owner must match, because the owning image's stripes protect an active layer.
+		// The layer must have been made for this image, because that image's object locks (stripes) protect an active layer.
 		if l.Size != img.Size || l.ObjectSize != img.ObjectSize || l.Owner != img.ID {
 			return nil, corrupt("image %d of %d bytes has a layer of %d, made for image %d", img.ID, img.Size, l.Size, l.Owner)
 		}

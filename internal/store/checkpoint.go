@@ -257,10 +257,10 @@ func loadOf(ranges []dirtyRange) (load uint64) {
 	return load
 }
 
-// takeUnwritten returns the file range of each object that has changed since it was last written to the disk. wanted
-// selects the objects to write back now by their load, which is roughly their dirty bytes. A selected object is
-// returned with its load, and counts as written from now on. Any other object is returned with a load of zero, which
-// tells inPieces to leave its range alone.
+// takeUnwritten returns the file range of each object that has changed since it was last written to the disk. The
+// function wanted selects the objects to write back now. It gets an object's load, which is roughly its dirty bytes. A
+// selected object is returned with its load, and counts as written from now on. Any other object is returned with a
+// load of zero, which tells inPieces to leave its range alone.
 func (st *Store) takeUnwritten(wanted func(load, objectSize uint64) bool) []dirtyRange {
 	var objects []dirtyRange
 	st.core.applying.Lock()
@@ -366,10 +366,10 @@ func (st *Store) WriteBack() error {
 	return st.writeBackPieces(inPieces(objects, pieceLoad))
 }
 
-// SpreadWriteBack writes all applied data to the disk, one small piece at a time. After each piece it calls rest with
-// the time that the piece took, so that the caller can pause and the journal's syncs find the disk free. It writes the
-// remaining pieces at full speed once rest returns false, or once other work such as a checkpoint waits for it. In all
-// other respects it is like [Store.WriteBack].
+// SpreadWriteBack writes all applied data to the disk, one small piece at a time. After each piece it calls the
+// function rest with the time that the piece took. The caller can pause there, so that the journal's syncs find the
+// disk free. The remaining pieces are written at full speed once that function returns false, or once other work such
+// as a checkpoint is waiting. In all other respects SpreadWriteBack is like [Store.WriteBack].
 func (st *Store) SpreadWriteBack(rest func(busy time.Duration) bool) error {
 	st.core.checkpointing.Lock()
 	defer st.core.checkpointing.Unlock()

@@ -55,7 +55,7 @@ func (c Checksum) provisional() Checksum {
 	switch {
 	case !c.Valid():
 		return c
-	case !(c ^ mask).Valid():
+	case !(c ^ mask).Valid(): // the result must be a valid checksum too
 		return 1
 	}
 	return c ^ mask
@@ -208,7 +208,8 @@ func (f *checksumFile) getInPage(page, first uint64, sums []Checksum, from origi
 	defer returnBlock(content)
 	begin := uint64(0)
 	end := uint64(BlockSize)
-	if from == fromFile { // a page would double the cost of checking a single block
+	// Read only the wanted checksums. A page is as large as a block, so it would double the cost of checking one block.
+	if from == fromFile {
 		begin = first * checksumSize
 		end = (first + uint64(len(sums))) * checksumSize
 	}
@@ -291,13 +292,17 @@ func (f *checksumFile) setInPage(page, first uint64, sums []Checksum, when timin
 	}
 	f.setPending(page, all)
 
-	grows := when == writeLater && page >= f.pages // see checksumFile.pages
+	// A page that the file may lack is written now, and in full. A checkpoint records the file's layout before it syncs,
+	// so the sync must not add a page.
+	grows := when == writeLater && page >= f.pages
 	mayWait := when == writeLater && !grows && len(all) < checksumsPerPage
 	if mayWait && memory.pending.Load() <= cmp.Or(memory.pendingMax, pendingBytesMax) {
 		return nil
 	}
 	err := f.writePending(page, grows)
-	if err != nil { // the caller may survive this error, but a checkpoint that met it again would fail the store
+	if err != nil {
+		// Drop the new checksums. The caller may survive this error. But if they stayed pending, a checkpoint could meet the
+		// same error, and that would fail the store.
 		f.setPending(page, before)
 	}
 	return err
@@ -406,7 +411,7 @@ func (f *checksumFile) sync() error {
 	}
 	f.mu.Lock()
 	if len(f.pending) == 0 {
-		f.pending = nil // a map never shrinks
+		f.pending = nil // an emptied map would keep its memory
 	}
 	f.mu.Unlock()
 	return f.file.Sync()

@@ -45,6 +45,7 @@ func openRecord(bucket, key, value []byte) (*decoder, error) {
 		return nil, corrupt("record %x of %s in the metadata has a wrong checksum", key, bucket)
 	}
 	version := body[0]
+	// The version of the identity record stands for the format of the whole store, so it may differ from recordVersion.
 	isFormat := string(key) == keyIdentity && (version == formatVersion || version == frontLogFormat)
 	if version != recordVersion && !isFormat {
 		return nil, corrupt("record %x of %s in the metadata has version %d, this program knows %d to %d",
@@ -222,7 +223,8 @@ func appendBlocks(b []byte, blocks, full *bitmap, allowFew bool) []byte {
 	case full:
 		return binary.AppendUvarint(b, blocksFull)
 	}
-	if allowFew && blocks.count < 4*len(blocks.words) { // two bytes each at most
+	// The list takes at most two bytes for each block, and the bitmap takes eight for each word.
+	if allowFew && blocks.count < 4*len(blocks.words) {
 		b = binary.AppendUvarint(b, blocksFew)
 		b = binary.AppendUvarint(b, uint64(blocks.count))
 		next := 0
@@ -302,7 +304,8 @@ func (d *decoder) fewBlocks(full *bitmap) *bitmap {
 	return b
 }
 
-// bitmapOf decodes words of eight bytes. It returns nil if their number or a block is out of the range of full.
+// bitmapOf decodes a bitmap that is stored as words of eight bytes. full has all blocks of an object. The result is nil
+// if raw has another number of words than full, or sets a block that full lacks.
 func bitmapOf(raw []byte, full *bitmap) *bitmap {
 	if len(raw) != len(full.words)*8 {
 		return nil
@@ -420,7 +423,7 @@ func (d *decoder) snapshot() SnapshotRecord {
 		ID: events.SnapshotID(d.uint32()), Image: events.ImageID(d.uint32()), Size: d.Uint(),
 		Position: events.Position(d.Uint()), Created: events.Instant(d.Uint()),
 		Protected: d.bool(), Group: d.bool(), Layer: LayerID(d.uint32()), Name: d.string(),
-		Frozen: d.Len() > 0 && d.bool(),
+		Frozen: d.Len() > 0 && d.bool(), // appendSnapshot writes this field only if it is true
 	}
 }
 
@@ -475,7 +478,7 @@ func appendOperation(b []byte, o Operation) []byte {
 }
 
 func (d *decoder) operation(started events.Position) (Operation, error) {
-	// Nothing may alias the mapped file.
+	// The bytes are cloned, because they lie in the memory-mapped metadata file, and the entry must not point into that.
 	e, err := events.DecodeEntry(slices.Clone(d.Rest()))
 	if err != nil {
 		// The error is not wrapped, because it must not match as a damaged journal.

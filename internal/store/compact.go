@@ -58,10 +58,12 @@ type Compactor struct {
 }
 
 // Compact takes one bounded step towards freeing the space that removed snapshots and the former parents of flattened
-// clones occupy. It reports whether more can be done at once; other work may have to wait until there are fewer writes.
-// It changes no content and no version, is local and not logged, and writes continue between steps. It does nothing
-// while a first sync runs or has not caught up, while the store recovers, or while layers are pinned
-// ([Compactor.PinLayers]). It takes checkpoints, the last of which removes the files of merged layers.
+// clones occupy. more reports whether another step can follow at once. Work may remain even if more is false, because a
+// merge may have to wait until there are fewer writes.
+//
+// Compaction changes no content and no version. It affects only this copy, and is not in the journal. Writes continue
+// between steps. Compact takes checkpoints, the last of which removes the files of merged layers. It does nothing while
+// a first sync runs or has not caught up, while the store recovers, or while layers are pinned ([Compactor.PinLayers]).
 //
 // A step that fails for lack of space or with a file error has changed nothing.
 func (c *Compactor) Compact(ctx context.Context) (more bool, err error) {
@@ -99,7 +101,8 @@ func (c *Compactor) advance(ctx context.Context, forJob bool, next func(spaceBud
 	reclaimable := len(c.layers.dropped) > 0 || len(c.layers.freed) > 0
 	c.core.applying.Unlock()
 	idle := w == (work{})
-	if err == nil && idle && reclaimable { // an idle store takes no other checkpoint
+	// Only a checkpoint frees dropped layers and freed blocks, and an idle store would take none.
+	if err == nil && idle && reclaimable {
 		_, err = c.checkpointer.checkpoint()
 	}
 	if err != nil || idle {
@@ -124,7 +127,7 @@ func (c *Compactor) advance(ctx context.Context, forJob bool, next func(spaceBud
 	if err != nil {
 		return false, err
 	}
-	if again != w { // the work has changed while applying was free
+	if again != w { // the work to do has changed while core.applying was unlocked
 		return true, nil
 	}
 	if len(empty) > 0 {
@@ -307,6 +310,7 @@ func (w work) movesNothing() bool {
 	if !w.lower.objects.any() {
 		return true
 	}
+	// An empty upper layer is the one to be dropped only if the lower layer is larger: see movesUp.
 	return w.lower.used > 0 && !w.upper.objects.any()
 }
 
@@ -332,7 +336,8 @@ func (c *Compactor) emptyMerges() (all []work) {
 // would bring back a snapshot with changed content. The caller holds core.checkpointing and core.applying.
 func (c *Compactor) mergeEmpty(planned []work) error {
 	for _, w := range c.emptyMerges() {
-		if !slices.Contains(planned, w) || w.upper.parent != w.lower { // the merge below it may have dropped its lower layer
+		// An earlier merge of this loop may have dropped w.lower, in which case w.upper has another parent now.
+		if !slices.Contains(planned, w) || w.upper.parent != w.lower {
 			continue
 		}
 		if _, err := c.mergeStep(w.lower, w.upper); err != nil {

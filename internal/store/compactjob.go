@@ -132,7 +132,7 @@ func (c *Compactor) Lift(ctx context.Context, commit Commit, index, maxBytes uin
 			return fault.New(fault.NotFound, "the snapshots of the commit are gone: %w", ErrNotFound)
 		}
 		l := top.layer
-		if l.shared() {
+		if l.shared() { // another directory may use the layer's files, so they must not change
 			return nil
 		}
 		before := c.copied
@@ -153,7 +153,8 @@ func (c *Compactor) Lift(ctx context.Context, commit Commit, index, maxBytes uin
 	return bytes, next, more, err
 }
 
-// ToPull returns how many bytes [Compactor.Pull] has left to copy of an image.
+// ToPull returns how many bytes [Compactor.Pull] has left to copy of an image. It returns 0 if another directory may
+// share the files of the image's lowest layer, because those must not change.
 func (c *Compactor) ToPull(image events.ImageID) uint64 {
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
@@ -376,8 +377,10 @@ func (c *Compactor) sweepObject(l *layer, index uint64, buffer []byte) (read uin
 		return read, err
 	}
 
-	// An interrupted merge may have written these bytes to the layer below without a sync.
+	// An interrupted merge may have written these bytes to the layer below without a sync. They are about to be the only
+	// copy, so the next checkpoint must sync that layer.
 	l.parent.unsynced = true
+	// The object will read from the layers below again. So a pull must revisit it, and measure its work again.
 	l.pulled = min(l.pulled, index)
 	l.plan = pullPlan{}
 	c.swept.freed += uint64(same.count) * BlockSize

@@ -11,8 +11,8 @@ import (
 const frontLogFormat = 3
 
 // upgrade durably gives the metadata of an earlier release the current format number, so that earlier releases refuse
-// the store. It must precede every change to the store. It rewrites only the identity record. An old record of an
-// object is then read as saying that none of its blocks has a reliable checksum.
+// the store. It must precede every change to the store. It rewrites only the identity record. The records of objects
+// keep their old form, which is read as an object without any reliable checksum.
 func (m *metadata) upgrade() error {
 	var id Identity
 	current := false

@@ -217,7 +217,7 @@ func (m *CutImage) NextData(offset uint64) uint64 {
 }
 
 // ranges yields the offset in the image and the length of each group of consecutive blocks, in the objects from
-// m.objects[first] on. The function parameter selects which blocks of an object count.
+// m.objects[first] on. Only the blocks in of(object) count.
 func (m *CutImage) ranges(first int, of func(*cutObject) BlockSet) iter.Seq2[uint64, uint64] {
 	return func(yield func(offset, length uint64) bool) {
 		for _, o := range m.objects[first:] {
@@ -241,7 +241,8 @@ func (m *CutImage) find(offset uint64) (int, bool) {
 // ChangedSince reports whether a range may differ from what it was at an earlier position of this history.
 func (m *CutImage) ChangedSince(p events.Position, offset, length uint64) bool {
 	for at := offset - offset%m.Info.ObjectSize; at < offset+length; at += m.Info.ObjectSize {
-		if i, found := m.find(at); !found || m.objects[i].version > p { // a shrink leaves no version
+		// An object that is not listed counts as changed, because a shrink may have dropped it together with its version.
+		if i, found := m.find(at); !found || m.objects[i].version > p {
 			return true
 		}
 	}
@@ -255,7 +256,8 @@ func (m *CutImage) ReadAt(p []byte, offset uint64) error {
 	clear(p)
 	for len(p) > 0 {
 		from := offset % m.Info.ObjectSize
-		n := min(uint64(len(p)), m.Info.ObjectSize-from, checkedBlocks*BlockSize) // the applier waits for one piece at most
+		// A read locks its object. The pieces are small, so that an entry that writes to the object does not wait long.
+		n := min(uint64(len(p)), m.Info.ObjectSize-from, checkedBlocks*BlockSize)
 		if i, found := m.find(offset); found {
 			if err := m.readObject(m.objects[i], from, p[:n]); err != nil {
 				return err

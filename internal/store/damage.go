@@ -232,7 +232,8 @@ func (r *damageRecord) unsaved() bool {
 	return len(r.stale) > 0
 }
 
-// gather marks the record as saved. It returns the function that stores the changes, or nil if there are none.
+// gather returns the function that stores the unsaved changes of the known damage, or nil if there are none. The
+// changes count as saved at once, before that function has run.
 func (r *damageRecord) gather() func(*bbolt.Tx) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -295,6 +296,7 @@ func (r *damageRecord) load(tx *bbolt.Tx, layers map[LayerID]*layer) error {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	// set marks each finding to be saved at the next checkpoint, but the loaded ones are saved already.
 	defer func() { r.stale = nil }()
 	return b.ForEach(func(key, value []byte) error {
 		f, ok := decodeFinding(key, value)

@@ -92,7 +92,10 @@ type groupDigests struct {
 
 // Digest atomically reads an object's version and the digests of its applied data as a view shows them, without staged
 // data. An object beyond the view's end has version 0 and reads as zeroes. It fails with [ErrNotFound] for an unknown
-// view, but not for bad blocks. The caveat about crashes at [Reader.CopyObject] applies here too.
+// view, but not for bad blocks.
+//
+// After a crash, the files may be ahead of the versions. The result is then reliable only once the store has replayed
+// everything that it had applied before.
 func (d *Digester) Digest(v View, index uint64) (ObjectDigest, error) {
 	r := d.reader
 	out := ObjectDigest{AtLeast: r.progress.currentApplied().Position}
@@ -114,9 +117,9 @@ type DigestWaiter struct {
 	Object ObjectDigest // once Done is closed, without error
 }
 
-// DigestAt returns a waiter that computes an object's digests as soon as it has exactly a version. If the object is
-// past that version, or never gets it, the waiter waits until it is stopped. It fails with [ErrNotFound] for an unknown
-// image.
+// DigestAt returns a waiter that computes an object's digests as soon as the object has exactly the given version. If
+// the object is past that version, or never gets it, the waiter waits until it is stopped. DigestAt fails with
+// [ErrNotFound] for an unknown image.
 func (d *Digester) DigestAt(image events.ImageID, index uint64, version events.Position) (*DigestWaiter, error) {
 	w := &DigestWaiter{}
 	var err error

@@ -140,6 +140,7 @@ func (img *Image) Changed(since *Snapshot, offset, length uint64, maxRuns int) (
 		for _, g := range s.staged[index] {
 			changed.set(uint64(g.from)/BlockSize, blockEnd(uint64(g.to))/BlockSize)
 		}
+		// The range may end beyond since, so pass an empty one. withLayer then checks only that since still exists.
 		return since.withLayer(0, 0, func(base *layer) error {
 			markDifferences(changed, shown.active, base, index)
 			return nil
@@ -151,7 +152,7 @@ func (img *Image) Changed(since *Snapshot, offset, length uint64, maxRuns int) (
 func (s *Snapshot) Changed(since *Snapshot, offset, length uint64, maxRuns int) ([]ChangeRun, error) {
 	return gatherChanges(since, offset, length, maxRuns, func(index uint64, changed *bitmap) error {
 		return s.withLayer(offset, length, func(top *layer) error {
-			if err := since.usable(0, 0); err != nil {
+			if err := since.usable(0, 0); err != nil { // with an empty range, it checks only that since still exists
 				return err
 			}
 			markDifferences(changed, top, since.layer, index)
@@ -216,7 +217,7 @@ func markDifferences(changed *bitmap, a, b *layer, index uint64) {
 	a.cover(common, index, changed.words, coveredA)
 	b.cover(common, index, changed.words, coveredB)
 	if common != nil {
-		// So does data of the common layer that only one side covers.
+		// So does a block with data in the common layer, if only one side has overwritten, discarded or cut it off.
 		for i, shared := range common.visible(index, scratch[2][:n]).words {
 			changed.words[i] |= shared & (coveredA[i] ^ coveredB[i])
 		}

@@ -66,7 +66,8 @@ func (st *Store) Fork(dir string, id Identity, from, until events.Position) (_ *
 // files of that point's layers by hard links. No other goroutine can reach the fork's store yet, so its locks are not
 // taken.
 func (f *Fork) begin(source *Store) error {
-	source.core.compacting.Lock() // closed layers stay as they are
+	// Keep compaction from changing the source's closed layers while they are being shared.
+	source.core.compacting.Lock()
 	defer source.core.compacting.Unlock()
 	point, err := source.restorePoints.usable(f.from)
 	if err != nil {

@@ -31,7 +31,8 @@ func (st *Store) CloneSnapshot(ctx context.Context, dir string, id Identity, ima
 // the files of the snapshot's layers by hard links. The fork takes the source's present position, so that no version in
 // those layers is later than the fork's position.
 func (f *Fork) beginAtSnapshot(source *Store, image events.SourceImage) error {
-	source.core.compacting.Lock() // closed layers stay as they are
+	// Keep compaction from changing the source's closed layers while they are being shared.
+	source.core.compacting.Lock()
 	defer source.core.compacting.Unlock()
 	if !source.Consistent() {
 		return fault.New(fault.NotReady, "%w", ErrSyncing)
@@ -42,7 +43,8 @@ func (f *Fork) beginAtSnapshot(source *Store, image events.SourceImage) error {
 	}
 
 	source.core.applying.Lock()
-	if !source.restorePoints.used { // its files are about to be shared
+	// restorePoints.used also records that a store's files may be shared with another store, as these soon are.
+	if !source.restorePoints.used {
 		source.restorePoints.used = true
 		source.core.metaDirty = true
 	}
@@ -60,7 +62,8 @@ func (f *Fork) beginAtSnapshot(source *Store, image events.SourceImage) error {
 	st := f.store
 	id := st.catalogue.nextImage
 	for _, l := range st.layers.byID {
-		l.owner = id // compaction would copy the data out of another image's layers
+		// The new image must own the layers. If they belonged to another image, compaction would copy their data.
+		l.owner = id
 	}
 	st.restorePoints.used = true // its files are shared
 	record := ImageRecord{

@@ -61,7 +61,8 @@ func (h *HeldFiles) OnRestore(f func()) {
 	h.marks = append(h.marks, f)
 }
 
-// restoreMarks calls the functions of OnRestore.
+// restoreMarks calls the functions that were registered with [HeldFiles.OnRestore]. They recreate the small files that
+// other packages keep in the store's folder.
 func (h *HeldFiles) restoreMarks() {
 	h.mu.Lock()
 	marks := h.marks
@@ -205,7 +206,9 @@ func spaceCheck(disk Disk, lost LostFiles) func(wrote int) error {
 		}
 		disk.Wrote(wrote)
 		left -= min(left, uint64(wrote))
-		if max(left, uint64(wrote)) > disk.SpareBackground() { // a file that has grown has more pieces than left says
+		// If a file has grown since it was measured, left reaches zero too early. So require space for at least one
+		// more piece.
+		if max(left, uint64(wrote)) > disk.SpareBackground() {
 			mebibytes := (lost.Bytes + 1<<20 - 1) >> 20 // rounded up
 			return fault.New(fault.NoSpace, "the disk has no space for another %d MiB", mebibytes)
 		}
@@ -273,7 +276,8 @@ func (h *HeldFiles) vacate(path string) error {
 	if name != metaName && filepath.Dir(path) != folder { // neither the metadata nor a layer's file
 		return nil
 	}
-	if linked, _ := h.fs.Linked(path); linked { // it has another name
+	// The file has another hard link, so its content survives when this name is overwritten.
+	if linked, _ := h.fs.Linked(path); linked {
 		return nil
 	}
 	kept := filepath.Join(folder, name+replacedSuffix)

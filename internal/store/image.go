@@ -152,8 +152,9 @@ func (img *Image) checkRange(offset, length uint64) error {
 func (img *Image) ReadAt(p []byte, off int64) (int, error) {
 	for {
 		shown := img.readTarget()
-		// If the target has changed, the data may be newer than anything that this image has ever contained.
 		n, err := shown.readAt(p, off)
+		// While a clone is committed into this image, the clone may serve the reads. Read again if that has begun or ended
+		// meanwhile, because the data may then be newer than anything that this image has ever contained.
 		if shown == img.readTarget() {
 			return n, err
 		}
@@ -241,7 +242,8 @@ func (img *Image) ObjectVersion(index uint64) events.Position {
 	return img.versionOf(index)
 }
 
-// VisibleVersion is [Image.ObjectVersion] as readers see it: a staged entry counts, with its position.
+// VisibleVersion is [Image.ObjectVersion] as readers see it. Readers also see staged entries, which are logged but not
+// yet applied. So the position of such an entry counts as a version of the object too.
 func (img *Image) VisibleVersion(index uint64) events.Position {
 	s := img.stripe(index)
 	s.mu.RLock()
@@ -516,6 +518,7 @@ func (s *Snapshot) Extents(offset, length uint64) (out []Extent, err error) {
 	err = s.withLayer(offset, length, func(l *layer) error {
 		out = gatherExtents(offset, length, l.objectSize, func(out []Extent, index, from, to uint64) []Extent {
 			var words [ObjectSizeMax / BlockSize / 64]uint64
+			// The bitmap is only read, so it need not be a writable copy (false).
 			blocks := l.allocation(index, words[:wordsFor(l.objectSize/BlockSize)], false)
 			return appendObjectExtents(out, blocks, from, to)
 		})

@@ -80,8 +80,9 @@ func (in *Integrity) OnDamage(f func(cause string, ioError bool)) { in.damage.li
 // MayBeDamaged is false if no damage is known. Unlike [Integrity.Damaged], it never waits.
 func (in *Integrity) MayBeDamaged() bool { return in.damage.any.Load() }
 
-// Damaged returns all known damage, by layer and object. A block leaves it when it is overwritten whole, discarded,
-// repaired or found good, and when nothing shows it any more. Checkpoints store it.
+// Damaged returns all known damage, sorted by layer and object. A block no longer counts as damaged once it is
+// overwritten whole, discarded, repaired or found good. Nor does it count if no image, snapshot, restore point or trash
+// shows it any more. Checkpoints store the known damage.
 func (in *Integrity) Damaged() (all []Damage) {
 	if !in.damage.any.Load() {
 		return nil
@@ -89,7 +90,7 @@ func (in *Integrity) Damaged() (all []Damage) {
 	in.core.applying.Lock()
 	defer in.core.applying.Unlock()
 	if !in.progress.consistent() {
-		return nil // it is not yet known what shows them
+		return nil // until the copy is consistent, it is not known which images and snapshots show the damaged blocks
 	}
 	t := in.tree()
 	for _, at := range in.damage.damagedObjects() {
@@ -210,7 +211,7 @@ func (in *Integrity) ShownBy(d Damage) (names []Showing) {
 	}
 	damaged := storedBlocks{storedObject{l, d.Index}, d.Blocks}
 	for _, h := range in.tree().holdersOf(damaged, nil) {
-		if h.intact {
+		if h.intact { // a quarantined holder may not have the content that its versions stand for
 			names = append(names, h.showing(d.Index))
 		}
 	}

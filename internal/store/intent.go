@@ -267,7 +267,9 @@ func (cat *catalogue) changeImage(img *Image, intent events.Event, at stamp) err
 		return cat.resizeImage(img, e.Size, at)
 	case events.ImageFilled:
 		if err := cat.fillImage(img, e, at); err != nil {
-			return cat.core.fail(err) // or the image's new version would pass for the entry's effect
+			// The caller gives the image the entry's version even after an error. Unless the store fails, a retry of the
+			// entry would see that version, and skip the entry as already applied.
+			return cat.core.fail(err)
 		}
 	case events.ImageRemoved:
 		toTrash := cat.trash.mayRetain(img) && !cat.trash.stopped
@@ -510,7 +512,9 @@ func (cat *catalogue) removeSnapshot(s *Snapshot) {
 // the layer's default version (floor).
 func (cat *catalogue) rebase(img *Image, below *layer, size, overlap uint64, at stamp) {
 	if img.quarantine != nil {
-		cat.layers.next++ // skip the layer's number, as other copies use it, but leave the content
+		// A quarantined image keeps its content. The other copies create a layer, so skip its number. Later layers then
+		// get the same numbers in every copy.
+		cat.layers.next++
 		return
 	}
 	old := img.active

@@ -402,7 +402,7 @@ func (js *Jobs) checkReady(j Job, e events.JobBecameReady) error {
 	if _, taken := clone.attributes.snapshot(e.Keep); taken {
 		return fault.New(fault.Exists, "snapshot %q of image %q %w", e.Keep, clone.names[0], ErrExists)
 	}
-	return cmp.Or(js.catalogue.checkSnapshots(keptSnapshot(j, e)), checkInherit(clone, parent, 1))
+	return cmp.Or(js.catalogue.checkSnapshots(keptSnapshot(j, e)), checkInherit(clone, parent, 1)) // 1 is for e.Keep
 }
 
 // checkDecision returns an error unless the job can end as e says. For a pivot, in which a clone replaces its parent,
@@ -470,7 +470,9 @@ func (js *Jobs) decide(j Job, e events.JobDecided, at stamp) (err error) {
 	case events.JobPivoted:
 		cat.inherit(clone, parent, at)
 	case events.JobStopped:
-		if clone.quarantine != nil { // the parent stays as it was when the job became ready
+		// A quarantined clone cannot give the parent its present content. So the parent is quarantined too, as lacking
+		// everything after the entry at which the job became ready.
+		if clone.quarantine != nil {
 			parent.setQuarantine(inheritedQuarantine(clone, j.Ready.Position+1, j.Ready.Time))
 		}
 		cat.copyImage(parent, clone, at)

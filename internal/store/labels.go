@@ -58,7 +58,8 @@ func (ls *layerStore) checkLabels(shares bool) error {
 	}
 
 	for _, path := range unlabelled {
-		if linked, err := ls.files.Linked(path); err == nil && !linked { // the other directory may be the one that made it
+		// A hard-linked file stays without a label, because another directory that shares it may have made it.
+		if linked, err := ls.files.Linked(path); err == nil && !linked {
 			ls.files.label(path)
 		}
 	}

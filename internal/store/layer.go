@@ -269,9 +269,10 @@ func (l *layer) visibleAbove(end *layer, index uint64, words []uint64) *bitmap {
 	return out
 }
 
-// cover walks the layers from l down to end, exclusive, or to the bottom if end is nil, and fills two bitmaps for one
-// object. In data it sets the blocks that a read of l gets from those layers. In covered it sets the blocks through
-// which no lower layer shows: those layers store them, have discarded them, or have cut them off.
+// cover walks from the layer l down to the layer end, which it leaves out, or to the bottom if end is nil. It fills two
+// bitmaps of one object's blocks. The bitmap data gets the blocks that a read of l takes from the walked layers. The
+// bitmap covered gets the blocks through which no lower layer shows: the walked layers store them, have discarded them,
+// or have cut them off.
 func (l *layer) cover(end *layer, index uint64, data, covered []uint64) {
 	blocks := l.objectSize / BlockSize
 	for ; l != end; l = l.parent {
@@ -337,7 +338,8 @@ func (l *layer) nextIndex(index uint64) uint64 {
 	return next
 }
 
-// everChanged reports whether an object was changed in a layer or in one below that it shows.
+// everChanged reports whether an object was changed in the layer l, or in an ancestor that shows through l at that
+// object.
 func (l *layer) everChanged(index uint64) bool {
 	for l.objects.version(index) == 0 {
 		if l.overlapBlocks(index) == 0 {

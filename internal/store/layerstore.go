@@ -104,7 +104,9 @@ func (ls *layerStore) link(l, from *layer) error {
 		return err
 	}
 	l.layouts = from.currentLayouts()
-	l.unsynced = true // blocks may have been proven since the source's checkpoint
+	// The other store may have written checksums since its last checkpoint, so our next checkpoint must sync the
+	// files.
+	l.unsynced = true
 	return ls.open(l)
 }
 
@@ -676,7 +678,8 @@ func (f *layerFiles) cleanUp(layers map[LayerID]*layer) error {
 		switch {
 		case found.known[name]:
 		case strings.HasSuffix(name, freshSuffix):
-			markers = append(markers, filepath.Join(dir, name)) // removed last: without its marker a file would be kept
+			// Markers are removed last. If a crash left a leftover file without its marker, it would be kept as a stray.
+			markers = append(markers, filepath.Join(dir, name))
 		case strings.HasSuffix(name, straySuffix):
 			f.strays = append(f.strays, name)
 		case found.leftover(name):
@@ -745,7 +748,9 @@ func (f *layerFiles) openSpare(names listing, path string) (*vfs.Large, error) {
 		return nil, nil
 	}
 	file, err := f.openLarge(path, vfs.Layout{})
-	if err != nil || there(".1") { // newer metadata may need it as the first part: see vfs.Large
+	// A file that is continued by a second one is kept even if it is empty. Newer metadata may need it as the first
+	// part of a vfs.Large.
+	if err != nil || there(".1") {
 		return file, err
 	}
 	_, err = file.ReadAt(make([]byte, 1), 0)

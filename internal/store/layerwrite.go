@@ -114,10 +114,14 @@ func (l *layer) patch(o *object, index, from, to uint64, change func(part []byte
 		sum = ChecksumOf(number, content[:])
 	}
 	when := writeLater
-	if o.blocks.has(block) { // replay will check this block again, so its checksum must survive a kill
+	// If this layer already has the block, a replay of this change will read and check it again. So the new checksum is
+	// written at once, and survives a kill of the process.
+	if o.blocks.has(block) {
 		when = writeNow
 	}
-	if was.State == BlockBad { // durably first, or replay would take the mismatch for a torn write
+	// A bad block is durably marked as bad before it is written. Otherwise a replay after a crash would take the
+	// mismatch with its checksum for a torn write, and would serve the block.
+	if was.State == BlockBad {
 		if err := l.markBad(index, block); err != nil {
 			return err
 		}
@@ -162,8 +166,9 @@ func (l *layer) readForPatch(index, from, to uint64, p []byte) (BlockCheck, erro
 	if cause == nil {
 		return checks[0], err
 	}
-	// l's flag is tested as well as the holder's. A layer that replay has created lacks the flag, and by then replay has
-	// repeated all writes to the layers below it.
+	// The flag interrupted means that a layer may hold parts of writes that replay has yet to repeat. mayBeTorn tests the
+	// holder's flag, and l's flag is tested too. If replay has created l, l lacks the flag. Replay has then repeated all
+	// writes to the layers below l, so none of their blocks can still be torn.
 	if l.interrupted.Load() && holder.mayBeTorn(index, block, checks[0]) && !l.isMarkedBad(index, block) {
 		return BlockCheck{State: BlockUnproven}, nil
 	}
@@ -362,7 +367,8 @@ func (l *layer) markBad(index, block uint64) error {
 	if err := l.setChecksums(index, block, []Checksum{badChecksum}, writeNow); err != nil {
 		return err
 	}
-	if err := cmp.Or(l.sums.file.Sync(), l.sums.file.SyncNames()); err != nil { // this may be the layer's first write
+	// The file's name is synced too, because this may be the layer's first write, which creates the file.
+	if err := cmp.Or(l.sums.file.Sync(), l.sums.file.SyncNames()); err != nil {
 		return fmt.Errorf("sync the checksums of layer %d: %w", l.id, err)
 	}
 	return nil

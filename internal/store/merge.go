@@ -13,7 +13,8 @@ import (
 // error, only dirty objects remain, and they must wait for a checkpoint. The caller holds core.checkpointing and
 // core.applying.
 func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
-	upper.pulled = 0 // pulled data may move down again
+	// Restart any pull into upper (see pullStep), because the merge may move data that was pulled up back down.
+	upper.pulled = 0
 	upper.plan = pullPlan{}
 	if !aligned(lower, upper) {
 		c.align(lower, upper)
@@ -49,7 +50,8 @@ func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
 			return false, err
 		}
 		if snap != nil {
-			c.layers.freed = append(c.layers.freed, snap.freed...) // for the next checkpoint
+			// commitCheckpoint does not punch out the freed blocks, so leave them to the next checkpoint.
+			c.layers.freed = append(c.layers.freed, snap.freed...)
 		}
 		if done, err := c.moveObjects(upper, dirty, moveDown); err != nil || !done {
 			return err == nil, err
@@ -60,9 +62,9 @@ func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
 }
 
 // movesUp reports whether a merge should copy the lower layer's data into the upper layer, rather than the reverse.
-// That copies less if the lower layer is the smaller one. It also does if the upper layer has overwritten so much of
-// the lower one that the rest is smaller, but it is then chosen only if no other directory shares the upper layer's
-// file.
+// Moving up is chosen if it copies less. That is so if the lower layer is the smaller one. It is also so if the part of
+// the lower layer that is not overwritten is smaller than the upper layer. This second case counts only if no other
+// directory shares the upper layer's file.
 func (c *Compactor) movesUp(w work) bool {
 	if w.lower.used <= w.upper.used {
 		return true
@@ -81,7 +83,7 @@ func (w work) uncovered() (blocks uint64) {
 		above := w.upper.objects.get(index)
 		switch {
 		case o.blocks == nil:
-		case above == nil || above.version == 0:
+		case above == nil || above.version == 0: // the upper layer has never changed this object
 			blocks += uint64(o.blocks.count)
 		default:
 			blocks += uint64(o.blocks.except(above.blocks, above.hidden).count)
@@ -202,8 +204,9 @@ func (c *Compactor) moveDown(lower, upper *layer, index uint64, o *object) error
 // moveUp moves the object o from the lower layer of a merge to the upper layer. It copies only the blocks that the
 // upper layer has neither overwritten nor discarded.
 //
-// These go to unallocated blocks of the upper file, so whatever a crash leaves there is never read. After a crash, the
-// old blocks are read again, so they must stay unchanged until the next checkpoint: see checkpointBeforeCopy.
+// The copies go to unallocated blocks of the upper file, so whatever a crash leaves there is never read. After a crash,
+// the blocks are read from the lower file again. So they must stay unchanged there until the next checkpoint: see
+// checkpointBeforeCopy.
 func (c *Compactor) moveUp(lower, upper *layer, index uint64, o *object) error {
 	above := upper.objects.ensure(index)
 	shown := o.blocks.except(above.blocks, above.hidden)
@@ -221,7 +224,9 @@ func (c *Compactor) moveUp(lower, upper *layer, index uint64, o *object) error {
 	}
 	upper.adopt(above, index, shown, moved)
 	upper.touch(above, index)
-	if o.blocks != nil { // so a merge needs space for one step, not for the whole layer
+	// Let the next checkpoint punch the object out of the lower file. A merge then needs free space only for one step,
+	// and not for the whole layer.
+	if o.blocks != nil {
 		c.layers.freed = append(c.layers.freed, hole{lower, index, 0, uint64(lower.objects.full.count)})
 	}
 	lower.forget(o, index)

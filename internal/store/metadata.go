@@ -570,7 +570,8 @@ func (p *pageFile) root() (root uint64, ok bool, err error) {
 		if errors.Is(err, io.EOF) {
 			continue
 		}
-		if err != nil { // bbolt would call the file invalid
+		// Report a read error here. bbolt would call the file invalid, and a failing disk would pass for damaged metadata.
+		if err != nil {
 			return 0, false, fmt.Errorf("read page %d of the metadata: %w", number, err)
 		}
 

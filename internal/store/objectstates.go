@@ -45,7 +45,7 @@ func (c *ObjectCopy) allocated() iter.Seq2[int, uint64] {
 // dataOf returns the i-th of the allocated blocks.
 func (c *ObjectCopy) dataOf(i int) []byte { return c.Data[i*BlockSize:][:BlockSize] }
 
-// checks returns the state of each allocated block, in order. The copy is well-formed.
+// checks returns the state of each allocated block, in order. The caller must have made sure that c is well-formed.
 func (c *ObjectCopy) checks() []BlockCheck {
 	checks := make([]BlockCheck, BlockSet(c.Blocks).Count())
 	expected := c.Expected
@@ -113,7 +113,8 @@ func (c *ObjectCopy) RepairFrom(local ObjectCopy, offset uint64, sameVersion boo
 	return nil
 }
 
-// ClearBad turns the bad blocks into unproven zeroes. That is right only if nothing shows them.
+// ClearBad turns the bad blocks into unproven zeroes. The caller must know that no referenced layer shows those blocks,
+// because a reader would get the zeroes instead of an error.
 func (c *ObjectCopy) ClearBad() {
 	for i, block := range c.allocated() {
 		if c.Bad.Has(block) {

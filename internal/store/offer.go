@@ -147,7 +147,8 @@ func (in *Integrity) makeOffer(id LayerID, index uint64, blocks BlockSet, o Offe
 		return Offer{}, err
 	}
 
-	runErr := in.runAll(first.parts) // it counts only if the blocks have not changed
+	// A concurrent change may cause an error here, so runErr is returned only if the blocks turn out to be unchanged.
+	runErr := in.runAll(first.parts)
 
 	err = in.locked(func() (err error) {
 		second, err = in.planOffer(id, index, blocks, o)
@@ -253,9 +254,9 @@ func (in *Integrity) examineCached(d *draft, quiet bool) error {
 	return in.settleAll(d.parts, quiet)
 }
 
-// confirmAll reads again the blocks that have failed their checksums in the examinations parts. The first reading took
-// no lock, so a concurrent repair may have caused the mismatch. It then records all results, unless quiet is true. The
-// caller holds core.applying.
+// confirmAll reads again the blocks that have failed their checksums in any of the given examinations. The first
+// reading took no lock, so a concurrent repair may have caused the mismatch. confirmAll then records all results,
+// unless quiet is true. The caller holds core.applying.
 func (in *Integrity) confirmAll(parts []*examination, quiet bool) error {
 	for _, e := range parts {
 		again := *e

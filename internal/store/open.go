@@ -392,7 +392,8 @@ func empty(fsys vfs.FS, dir string) (err error) {
 	if err != nil {
 		return err
 	}
-	// Close would restore the old metadata, which are replaced on purpose. The store is not written to again.
+	// Close would notice that the metadata file was replaced, and write the old one again. So use close, which does
+	// not. The store is not written to again.
 	defer func() { err = errors.Join(err, st.close()) }()
 
 	// The markers describe the old journal.
@@ -408,6 +409,7 @@ func empty(fsys vfs.FS, dir string) (err error) {
 	id := st.Identity()
 	id.History = "" // it adopts that of its next source
 	fresh := filepath.Join(dir, metaNewName)
+	// true records that the old journal must be emptied before it is read (see Store.NewJournal).
 	if err := createMetadata(fresh, id, true, st.files.next); err != nil {
 		return err
 	}

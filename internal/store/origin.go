@@ -30,7 +30,8 @@ type Origin struct {
 // core.applying.
 func (in *Integrity) origin(parts []*examination) *Origin {
 	for _, e := range parts {
-		// The versions of a fork's shared layers precede its first claim. Any other shared file is this directory's own.
+		// A clone shares the files that it has inherited through hard links, and their versions are not after the fork. A
+		// shared file with a later version is this directory's own.
 		forked := in.progress.forkedAt()
 		if e.version <= forked && e.notProven().Count() > 0 && e.layer.shared() {
 			return &Origin{Copied: forked, Inherited: true}

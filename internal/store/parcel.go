@@ -43,7 +43,8 @@ func (st *Store) NewParcel(e events.ImageFilled, objectSize uint64) (*Parcel, er
 	image := events.ImageCreated{Image: 1, Name: "content", Size: e.Size, ObjectSize: objectSize}
 	own.catalogue.createImage(image, stamp{version: 1})
 	p := &Parcel{of: st.catalogue, entry: e, own: own, layer: own.layers.byID[parcelLayer]}
-	// A file system without hard links must fail now, and not when the entry is in the journal.
+	// Applying the entry hard-links the parcel's files into the store. So try a link now: a file system without hard
+	// links must fail before the entry is in the journal.
 	if err := ps.fs.Link(filepath.Join(dir, lockName), filepath.Join(dir, "linked")); err != nil {
 		return nil, errors.Join(err, p.Close())
 	}
@@ -127,7 +128,8 @@ func (p *Parcel) CheckWanted() error {
 	return nil
 }
 
-// Seal makes the parcel durable, and hands it to the store, which keeps it for as long as its entry may come.
+// Seal makes the parcel durable, and hands it to the store. The store keeps it for as long as a journal entry may still
+// give it to its image.
 func (p *Parcel) Seal() error {
 	if _, err := p.own.checkpoint(); err != nil {
 		return err
@@ -146,7 +148,9 @@ func (p *Parcel) Seal() error {
 func (p *Parcel) handOver() error {
 	p.of.core.applying.Lock()
 	defer p.of.core.applying.Unlock()
-	if !p.of.mayBeFilled(p.entry.Image) { // only a checkpoint deletes a listed parcel, and there may be no further one
+	// A useless parcel must not get on the list. Only a checkpoint deletes listed parcels, and an idle store may never
+	// take another checkpoint.
+	if !p.of.mayBeFilled(p.entry.Image) {
 		return errImageChanged()
 	}
 	ps := &p.of.parcels

@@ -42,6 +42,7 @@ func (in *Integrity) inheritsOnlyData(e *examination) bool {
 // holds core.applying.
 func (in *Integrity) adoptParentProofs(e *examination) error {
 	undecided := e.notProven().Intersect(e.wanted)
+	// A cached examination has read the page cache, so it proves nothing about the bytes on the disk.
 	if in.parent == "" || e.cached || undecided == nil {
 		return nil
 	}
@@ -67,6 +68,7 @@ func (in *Integrity) adoptParentProofs(e *examination) error {
 		}
 	}
 	if corrected {
+		// The parent has repaired bytes that readers here may have seen. The argument says that the new bytes are proven.
 		in.recordCorrection(false)
 	}
 	return in.prove(e.storedObject, proven)

@@ -119,8 +119,8 @@ func (p *progress) checkContinues(m events.JournalMessage, applied events.Mark) 
 	}
 	switch m := m.(type) {
 	case *events.Batch:
-		// One writer's messages never overlap. A message that begins at or before the applied position, and ends after it, is
-		// another writer's.
+		// One writer's messages never overlap, so a batch that spans the applied position is another writer's. So is a batch
+		// that begins with the very next entry: Follows has rejected it above, so its chain or its count differs.
 		if m.Tag == at.Tag() && m.First <= at.Entry()+1 {
 			return diverged
 		}
@@ -193,10 +193,12 @@ func (p *progress) rewind(to events.Mark) error {
 		return fault.New(fault.NotReady, "rewind: there are entries after %v", to.Position)
 	}
 
-	if to.Time == 0 { // a predecessor's mark has none
+	// A mark that was taken from a claim's Predecessor has no time, so the time of that claim is used.
+	if to.Time == 0 {
 		to.Time = p.tags[keep].Mark.Time
 	}
-	for _, t := range p.tags[keep:max(keep, p.tagsSaved)] { // only the saved ones have records
+	// The next checkpoint deletes the records of the dropped tags. Only the first p.tagsSaved tags have records.
+	for _, t := range p.tags[keep:max(keep, p.tagsSaved)] {
 		p.goneTags = append(p.goneTags, t.Tag)
 	}
 	p.core.mu.Lock()
@@ -326,7 +328,7 @@ func (p *progress) loadTags(tx *bbolt.Tx, count uint64) error {
 		if uint32(t.Tag) != binary.BigEndian.Uint32(key) {
 			return corrupt("tag %d in the metadata lies under %x", t.Tag, key)
 		}
-		// Nothing may alias the mapped file.
+		// The claim outlasts the transaction, so none of its fields may point into bbolt's memory-mapped file.
 		p.tags = append(p.tags, *t)
 		return nil
 	})

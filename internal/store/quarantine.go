@@ -176,7 +176,9 @@ func (img *Image) distrust(kept map[*layer]bool) {
 // have changed without its checksum. The caller holds core.applying.
 func (cat *catalogue) distrustImages() {
 	kept := cat.snapshotted()
-	cat.core.metaDirty = true // Close must not end the recovery before a checkpoint has this
+	// Until a checkpoint has stored the flags, the next opening must recover again. metaDirty keeps Close from recording
+	// a clean close.
+	cat.core.metaDirty = true
 	for _, img := range cat.images {
 		img.lockAll()
 		img.distrust(kept)

@@ -32,7 +32,8 @@ func (r *Reader) withObject(id LayerID, index uint64, f func(l *layer, o *object
 		return false, nil
 	}
 
-	if img != nil { // the layer may be its active one
+	// The layer may be the image's active one, which writes change. So take the image's lock for the object.
+	if img != nil {
 		s := img.stripe(index)
 		s.mu.RLock()
 		defer s.mu.RUnlock()
@@ -85,13 +86,15 @@ func (r *Reader) LayerObjects(id LayerID) (iter.Seq2[uint64, uint64], error) {
 	}, nil
 }
 
-// CopyObject atomically reads the version and the applied data of one object of a layer, without staged data. Data
-// reuses buf if it is large enough. It fails with [ErrNotFound] for an unknown layer. An object that the layer does not
-// have has version 0 and no data. Bad blocks are no error, and are not recorded as damage, because nothing may show
-// them: see [Integrity.Recheck].
+// CopyObject atomically reads the version and the applied data of one object of a layer, without staged data. The
+// result's Data reuses buf if it is large enough. It fails with [ErrNotFound] for an unknown layer. An object that the
+// layer does not have has version 0 and no data.
 //
-// After a crash the files may be ahead of the versions, so a store cannot be a source until it has replayed everything
-// that it had applied before.
+// Bad blocks are no error. They are not recorded as damage either, because they may be blocks that no image or snapshot
+// shows any more. [Integrity.Recheck] finds out which of them are damage.
+//
+// After a crash, the files may hold newer data than the versions say. So a store cannot be a source until it has
+// replayed everything that it had applied before.
 func (r *Reader) CopyObject(id LayerID, index uint64, buf []byte) (ObjectCopy, error) {
 	out := ObjectCopy{AtLeast: r.progress.currentApplied().Position, Data: buf[:0]}
 	ok, err := r.withObject(id, index, func(l *layer, o *object) error {
@@ -129,7 +132,7 @@ func (r *Reader) withView(v View, index uint64, f func(l *layer) error) error {
 	s := img.stripe(index)
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	if err := img.checkRange(0, 0); err != nil {
+	if err := img.checkRange(0, 0); err != nil { // with an empty range, this checks only that the image still exists
 		return err
 	}
 	r.core.chain.RLock()

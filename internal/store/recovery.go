@@ -51,7 +51,8 @@ func (st *Store) beginRecovery() error {
 			l.interrupted.Store(true)
 		}
 	}
-	if IsRefused(filepath.Base(st.dir)) { // no journal is ever replayed into it
+	// No journal is ever replayed into a store whose folder is named by [RefusedDir], so its recovery could never finish.
+	if IsRefused(filepath.Base(st.dir)) {
 		st.abandonRecovery()
 	}
 	return nil

@@ -81,7 +81,9 @@ func decideRepair(c repairCase, t Trust) repairAction {
 	lags := c.version < c.since
 	onlyProvisional := c.stored != c.sum && c.state != BlockGood
 	if matches && c.inherited && onlyProvisional {
-		return refuseBlock // only a provisional checksum speaks for these bytes, and they may undo another directory's repair
+		// Our data file is shared with another directory, which may have repaired this block without updating our
+		// checksum. Bytes that match only a provisional checksum could undo that repair.
+		return refuseBlock
 	}
 	if matches && (!lags || t.LastResort) {
 		return takeBlock
@@ -99,6 +101,7 @@ func decideRepair(c repairCase, t Trust) repairAction {
 		return awaitTheirs
 	case c.ahead && c.state == BlockHole: // a discard is on its way here, and ends the damage
 		return awaitOurs
+	// With t.Guarded, bytes that do not match our checksum are accepted only if they equal our own bytes.
 	case !usable || (t.Guarded && c.sum != c.actual):
 		return refuseBlock
 	case c.ahead:
@@ -135,6 +138,7 @@ func (in *Integrity) Repair(ctx context.Context, t Trust, offers ...Offer) (Repa
 
 	newest := slices.MaxFunc(early, func(a, b Offer) int { return cmp.Compare(a.Version, b.Version) })
 	in.waiters.awaitApplied(ctx, newest.Version)
+	// Ahead has counted the blocks that had to wait. The second pass counts those that are still too new.
 	r.result.Ahead = 0
 	_, err = r.takeAll(t, early)
 	return r.result, err
@@ -171,7 +175,9 @@ type replacement struct {
 // takeAll repairs every bad block for which one of the offers has an acceptable replacement. It returns the parts of
 // the offers that cannot be used yet, because this copy has not reached their versions.
 func (r *repair) takeAll(t Trust, offers []Offer) (early []Offer, err error) {
-	applied := r.in.progress.currentApplied().Position // first, so that the exact range reaches at least this far
+	// t.Exact returns the versions that mean the same content in both copies, and that range ends with our history.
+	// The applied position is read first, so that it cannot have moved past the range meanwhile.
+	applied := r.in.progress.currentApplied().Position
 	var after, upTo events.Position
 	if t.Exact != nil {
 		after, upTo = t.Exact()
@@ -285,7 +291,9 @@ func (r *repair) do(action repairAction, with replacement) error {
 		with.sum = noChecksum
 		fallthrough
 	case takeBlock:
-		if with.stored.Fits(with.sum) { // matching bytes do not make a provisional checksum a proof
+		// If the offered bytes fit our checksum, we keep that checksum. A provisional one thus stays provisional,
+		// because the match does not prove that the bytes are right.
+		if with.stored.Fits(with.sum) {
 			with.sum = with.stored
 		}
 		unlock := r.in.catalogue.lockObject(with.layer, with.index)
@@ -429,7 +437,8 @@ func (in *Integrity) Overrule(ctx context.Context, offer Offer) (Repaired, error
 	}
 	r := &repair{in: in}
 	defer r.record()
-	act := func(l *layer) error { // the stripe is held if l is active
+	// act locks the closed layers. If l is an image's active layer, runAt has already locked the object.
+	act := func(l *layer) error {
 		in.core.chain.Lock()
 		defer in.core.chain.Unlock()
 		return r.overrule(l, &offer)
@@ -470,7 +479,9 @@ func (r *repair) overrule(l *layer, offer *Offer) error {
 		return err
 	}
 	for _, e := range d.parts {
-		e.wanted = e.wanted.Except(e.known) // the cache may hide that the disk has them wrong
+		// Blocks that are known as damaged are not read. The page cache may have them right while the disk has them
+		// wrong.
+		e.wanted = e.wanted.Except(e.known)
 	}
 	if err := r.in.examineCached(d, false); err != nil {
 		return err

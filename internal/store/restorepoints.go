@@ -40,7 +40,7 @@ type RestorePoint struct {
 	NextSnapshot events.SnapshotID `json:"next_snapshot"`
 }
 
-// layers returns the layers that the point retains. A merge preserves the number of such a layer.
+// layers returns the numbers of the layers that the point retains. These numbers stay valid when layers are merged.
 func (p *RestorePoint) layers() []LayerID {
 	ids := make([]LayerID, 0, len(p.Images)+len(p.Snapshots))
 	for _, img := range p.Images {
@@ -197,12 +197,12 @@ func (p *RestorePoints) check(intent events.Event) error {
 
 // apply applies a validated intent about restore points.
 func (p *RestorePoints) apply(intent events.Event, at stamp) error {
-	if p.intercept != nil {
+	if p.intercept != nil { // only a vault changes intents
 		intent = p.intercept(intent, at)
 	}
 	switch e := intent.(type) {
 	case events.HistoryConfigured:
-		if !p.transient {
+		if !p.transient { // a Fork keeps no restore points
 			p.replace(e, p.points)
 		}
 	case events.RestorePointSet:
@@ -304,7 +304,8 @@ func (p *RestorePoints) layerOf(e events.ImageRestored) (*layer, error) {
 func (p *RestorePoints) Bytes() uint64 {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()
-	wanted := p.catalogue.snapshotted() // and the layers of named points
+	// wanted has the layers that snapshots and named points reference directly, which would therefore stay.
+	wanted := p.catalogue.snapshotted()
 	for _, point := range p.points {
 		if point.Name == "" {
 			continue
@@ -381,6 +382,7 @@ func gatherJobsAndPoints(js *Jobs, p *RestorePoints) (c jobsAndPoints) {
 	return c
 }
 
+// store writes the changes that [gatherJobsAndPoints] has collected to the metadata.
 func (c jobsAndPoints) store(tx *bbolt.Tx) error {
 	if c.jobs != nil {
 		if err := errors.Join(putJSON(tx, bucketMain, []byte(keyJobs), *c.jobs), c.storeSurplus(tx)); err != nil {

@@ -157,7 +157,7 @@ func destroyAny(fsys vfs.FS, dir string) error {
 	return err
 }
 
-// RefusedFolders returns the folders of dir's retained copies, in order.
+// RefusedFolders returns, in order, the sibling folders of dir that retain replaced copies (see [RefusedDir]).
 func RefusedFolders(fsys vfs.FS, dir string) ([]string, error) {
 	names, err := fsys.ReadDir(filepath.Dir(dir))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -287,10 +287,13 @@ func (st *Store) trashMissing(newer *Store) {
 	if st.Identity().History != newer.Identity().History {
 		return
 	}
-	st.abandonRecovery() // it flags the images' half-written blocks, so it must precede their removal
+	// After a crash, abandonRecovery flags the blocks that may be half-written. It must see the images before they are
+	// removed.
+	st.abandonRecovery()
 	at := stamp{position: st.progress.applied.Position, time: st.progress.applied.Time}
 	for _, img := range slices.Collect(maps.Values(st.catalogue.images)) {
 		_, there := newer.Image(img.id)
+		// If the newer copy has not handed out this ID yet, it has never had the image, and so has not removed it.
 		wasRemoved := !there && img.id < newer.NextImageID()
 		if !wasRemoved || !st.trash.mayRetain(img) {
 			continue

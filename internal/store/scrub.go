@@ -176,7 +176,8 @@ func (in *Integrity) Totals() Totals {
 // blocks that a scrub would read, which are those that intact content shows. The caller holds core.applying.
 func (in *Integrity) lacksChecksums() (lacks bool) {
 	if !in.progress.consistent() {
-		return true // it is not yet known what shows them
+		// Until the store is consistent, it is not known which blocks are shown, so assume that some lack checksums.
+		return true
 	}
 	t := in.tree()
 	for _, l := range in.layers.byID {

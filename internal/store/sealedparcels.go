@@ -121,7 +121,9 @@ func errImageChanged() error {
 // so the parcel stays whole in case the entry is replayed after a crash.
 func (cat *catalogue) fillImage(img *Image, e events.ImageFilled, at stamp) (err error) {
 	if img.quarantine != nil {
-		cat.layers.next += 2 // other copies use two numbers: for the parcel's layer, and for the one on top
+		// A quarantined image is not filled. But the other copies create two layers, the parcel's and the one on top. Skip
+		// their numbers, so that later layers get the same numbers in every copy.
+		cat.layers.next += 2
 		return nil
 	}
 	dir := cat.parcels.folder(e)
@@ -159,8 +161,8 @@ func (cat *catalogue) fillImage(img *Image, e events.ImageFilled, at stamp) (err
 // rollback also sets a floor, but then the numbers are further apart.
 func (l *layer) isOnParcel() bool { return l.floor != 0 && l.parent.id+1 == l.id }
 
-// markLinks prepares for hard-linking the files of the layer from under the names of the layer l. For each of those
-// names it durably creates the marker of a new file, so that [Open] deletes the links if a crash comes before the next
+// markLinks prepares for hard-linking the files of one layer (from) as the files of another (l). For each future link,
+// it durably creates the marker of a new file, so that [Open] deletes the links if a crash comes before the next
 // checkpoint.
 func (f *layerFiles) markLinks(l, from *layer) error {
 	for _, name := range from.names() {

@@ -234,7 +234,7 @@ func (w *spanWriter) change(o *object, p *plan, planned *plannedObject) error {
 	for i := planned.first; i >= 0; i = p.spans[i].next {
 		s := &p.spans[i]
 		if s.action != actionApply {
-			continue // the content is already there, or was never installed
+			continue // the object already includes this change, or the object's content is missing from this copy
 		}
 		if s.change.kind == writing {
 			w.writes = w.writes.insert(s.change.segment(s.span, s.stamp.position))
@@ -302,7 +302,8 @@ func (w *spanWriter) applyNonWrite(o *object, img *Image, s *plannedSpan) error 
 	from := s.span.from
 	to := s.span.to
 	if s.change.kind == discarding {
-		if s.span.base+to == img.Size() { // the last block has no data after the image's end
+		// A discard up to the image's end may free the whole last block, because the rest of that block has no data.
+		if s.span.base+to == img.Size() {
 			to = blockEnd(to)
 		}
 		if err := l.discard(o, s.span.index, from, to); err != nil {
@@ -374,14 +375,14 @@ func (w *spanWriter) applyInLogOrder(p *plan, img *Image, objects []plannedObjec
 // object's lock, unless locked says that the caller holds it.
 func (w *spanWriter) applySpan(planned *plannedObject, s *plannedSpan, locked bool) error {
 	if s.action != actionApply {
-		return nil // it is there already
+		return nil // the object already includes this change, or the object's content is missing from this copy
 	}
 	if !locked {
 		stripe := planned.image.stripe(planned.index)
 		stripe.mu.Lock()
 		defer stripe.mu.Unlock()
 	}
-	defer func() { w.holes = holes{} }()
+	defer func() { w.holes = holes{} }() // the blocks that a discard frees here are not punched out of the file
 	o := w.layer.objects.ensure(planned.index)
 	if s.change.kind == writing {
 		w.writes = w.writes.insert(s.change.segment(s.span, s.stamp.position))

@@ -147,8 +147,8 @@ func (s *stripe) unstageTo(index uint64, position events.Position) {
 	}
 }
 
-// unstage removes the staged changes, which readers see from memory, that the entry at position has in the range p of
-// one object. The caller holds s.mu.
+// unstage removes what the entry at position has staged in the range p of one object. Staged changes are those that
+// readers see from memory until they are applied. The caller holds s.mu.
 func (s *stripe) unstage(p span, position events.Position) {
 	segs, ok := s.staged[p.index]
 	if !ok {
@@ -221,7 +221,8 @@ func (g *segment) read(p []byte, at uint32) {
 func repeat(p, pattern []byte, phase uint64) {
 	n := copy(p, pattern[phase:])
 	n += copy(p[n:], pattern[:phase])
-	for n < len(p) { // whole copies end at the same phase
+	// p now begins with one whole period of the pattern. Fill the rest by copying the periods that p already has.
+	for n < len(p) {
 		whole := n / len(pattern) * len(pattern)
 		n += copy(p[n:], p[:whole])
 	}
@@ -249,7 +250,8 @@ func (s segments) insert(g segment) segments {
 	return slices.Replace(s, first, last, around[:n]...)
 }
 
-// runs yields each group of adjacent segments.
+// runs yields each group of segments that follow each other without a gap. These groups are unrelated to a journal's
+// runs.
 func (s segments) runs(yield func(segments) bool) {
 	for len(s) > 0 {
 		n := 1
@@ -263,7 +265,8 @@ func (s segments) runs(yield func(segments) bool) {
 	}
 }
 
-// appendData appends the data that adjacent segments have for bytes [from, to) of the object.
+// appendData appends to pieces the data of the segments in bytes [from, to) of the object, one slice for each segment.
+// The segments must be adjacent, and must hold written data, not zeroes or a pattern.
 func (s segments) appendData(pieces [][]byte, from, to uint32) [][]byte {
 	for i := range s {
 		if g := &s[i]; g.from < to && g.to > from {
@@ -291,7 +294,7 @@ func (s segments) remove(from, to uint32, position events.Position) segments {
 		removesFirst := s[0].to <= to && s[0].position == position
 		onlyFirst := len(s) == 1 || s[1].from >= to
 		if removesFirst && onlyFirst {
-			s[0].data = nil
+			s[0].data = nil // the slice's array still holds this segment, and must not keep its data in memory
 			return s[1:]
 		}
 	}

@@ -183,7 +183,7 @@ func (st *Store) History() (id string, tags []events.TagClaimed, end events.Mark
 	defer st.core.mu.RUnlock()
 	tags = slices.Clone(st.progress.tags)
 	for len(tags) > 0 && tags[len(tags)-1].Mark.Position > st.progress.applied.Position {
-		tags = tags[:len(tags)-1] // the current step is applying it
+		tags = tags[:len(tags)-1] // its claim is still being applied, and lies after the returned end
 	}
 	return st.progress.identity.History, tags, st.progress.applied
 }
@@ -211,7 +211,9 @@ func (st *Store) NewJournal() bool {
 // It first resets the marker of how far the journal is safe, which still points into the old stream. If a crash comes
 // between the two steps, NewJournal is still true, and the stream is simply emptied again.
 func (st *Store) JournalReplaced() error {
-	safe, _ := st.markers.RecordedSafe() // its position stays, so that no tag is claimed twice
+	// Only the marker's sequence is reset. Its position may be the only trace of a tag in the old stream, and a tag must
+	// never be claimed twice.
+	safe, _ := st.markers.RecordedSafe()
 	if err := st.markers.reset(safe, 0); err != nil {
 		return err
 	}
@@ -288,8 +290,8 @@ func (st *Store) ContinueIn(sequence uint64) error {
 	return nil
 }
 
-// FrontLog returns the number of the front log ring that the metadata name, or zero for none. That ring may hold writes
-// which the journal lacks.
+// FrontLog returns the number of the front log ring that [Store.SetFrontLog] has recorded, or zero for none. That ring
+// may hold writes which the journal lacks.
 func (st *Store) FrontLog() (number uint64, err error) {
 	err = st.meta.view(func(tx *bbolt.Tx) error {
 		if !hasFrontLog(tx) {
@@ -330,7 +332,8 @@ func (st *Store) SetFrontLog(number uint64) error {
 	return nil
 }
 
-// Images describes all images, by name, as they are between two messages.
+// Images describes all images, sorted by name. It waits for the applier, so the result never shows a partly applied
+// message.
 func (st *Store) Images() []ImageInfo {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
@@ -354,8 +357,8 @@ func (st *Store) Count() (images, snapshots int, size uint64) {
 	return len(st.catalogue.images), snapshots, size
 }
 
-// LastSnapshots looks at the newest snapshot of each image that is not local. It returns the position and the time of
-// the oldest of these snapshots, or zero, and the number of such images that have no snapshot.
+// LastSnapshots takes the newest snapshot of each image, and returns the position and the time of the oldest among
+// those, or zero if there is none. It also returns the number of images that have no snapshot. It ignores local images.
 func (st *Store) LastSnapshots() (oldest events.Mark, without int) {
 	st.core.mu.RLock()
 	defer st.core.mu.RUnlock()
@@ -452,7 +455,7 @@ func (st *Store) Unfinished() []Operation {
 func (st *Store) Check(intent events.Event) (before []events.Position, err error) {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
-	if _, ok := intent.(events.SnapshotsFrozen); ok {
+	if _, ok := intent.(events.SnapshotsFrozen); ok { // it expects no versions, and ignores removed snapshots
 		return nil, nil
 	}
 	if events.RevisionOf(intent) == events.RevisionJobs {
@@ -555,7 +558,8 @@ func (img *Image) HasLater(p events.Position) bool {
 func (img *Image) ContentVersion() events.Position {
 	img.core.applying.Lock()
 	defer img.core.applying.Unlock()
-	// A clone or a rollback gives its version to the objects without listing them, and always to the first one.
+	// A clone or a rollback gives its version to objects without adding them to a layer's table, so the loop below would
+	// miss that version. Object 0 always gets it, so start with that object.
 	newest := img.versionOf(0)
 	for l := img.active; l != nil; l = l.parent {
 		l.objects.each(0, func(index uint64, o *object) bool {

@@ -21,7 +21,8 @@ type storedBlock struct {
 	block uint64
 }
 
-// add keeps a block's content, until the block leaves the known damage or is displaced by others.
+// add keeps the right content of a damaged block, until the block no longer counts as damaged. To bound the memory, add
+// drops the map older whenever the map newer is full, and newer takes its place.
 func (s *substitutes) add(at storedBlock, content []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -413,7 +413,7 @@ func (s *SyncStart) Continues(begunWith []LayerRecord) error {
 		}
 	}
 	for _, l := range s.Layers {
-		if children[l.ID] == 1 { // see nextWork
+		if children[l.ID] == 1 { // Compactor.nextWork may have chosen it for a merge
 			return fault.New(fault.NotReady, "the source may have merged a part of layer %d", l.ID)
 		}
 	}

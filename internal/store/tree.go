@@ -94,8 +94,9 @@ func newHolderTree(cat *catalogue) *holderTree {
 }
 
 // addHolders records for each referenced layer what references it: a trash entry, a restore point, an image or a
-// snapshot. Only one is recorded for a layer. They are added in this order, so that a later kind replaces an earlier
-// one, because it is the better name between copies: see holderKind.
+// snapshot. A layer has only one holder, and a later kind in this list replaces an earlier one. The later kinds are
+// better for naming a block to another copy: that copy may lack the trash or a restore point, and a snapshot never
+// changes.
 func (t *holderTree) addHolders(cat *catalogue) {
 	for _, gone := range cat.trash.images {
 		l := gone.Content.layer

@@ -26,7 +26,8 @@ func VaultDir(dir string, number uint32) string {
 	return dir + vaultInfix + strconv.FormatUint(uint64(number), 10)
 }
 
-// ParseVaultDir is the inverse of [VaultDir]. It returns the name of the store's folder, and zero for any other folder.
+// ParseVaultDir is the inverse of [VaultDir]. It returns the base name of the store's folder, and the vault's number.
+// Both are zero values if folder is not a vault's.
 func ParseVaultDir(folder string) (name string, number uint32) {
 	name, digits, _ := strings.Cut(filepath.Base(folder), vaultInfix)
 	n, err := strconv.ParseUint(digits, 10, 32)
@@ -124,7 +125,7 @@ func (st *Store) FillFrom(ctx context.Context, source *Store, admit func(bytes u
 	unsaved := uint64(0)  // bytes since the last checkpoint
 	for _, l := range start.WithoutEmpty(start.Layers) {
 		objects, err := source.reader.LayerObjects(l.ID)
-		if err != nil { // an entry has dropped the layer, and replay will too
+		if err != nil { // the source has dropped the layer meanwhile, and replaying the journal will drop it here too
 			continue
 		}
 		for index, bytes := range objects {
@@ -151,7 +152,8 @@ func (st *Store) FillFrom(ctx context.Context, source *Store, admit func(bytes u
 		}
 	}
 
-	// The copied objects may include a step that is under way at the source, so wait for its end.
+	// The copied objects may include changes of messages that the source is still applying. Pausing the source waits for
+	// those messages, so the position that it returns covers all that was copied.
 	reached, release := source.PauseApply()
 	release()
 	return st.EndSync(reached, reached)
@@ -260,10 +262,12 @@ func (v *Vault) Advance(t Tick) (expired bool, err error) {
 	return expired && err == nil, err
 }
 
-// age adds elapsed to the age of the vault's points, and stops retaining those that have reached v.Keep. A point does
-// not age while it is the vault's newest, its newest that is not from the middle of a restore, or a named point that
-// the primary still has. Once none of these applies, it begins to age with the next call. An expired point stays in the
-// store if the primary has it too (Mirrored).
+// age adds elapsed to the age of the vault's points, and stops retaining those that have reached v.Keep. An expired
+// point stays in the store if the primary has it too (Mirrored).
+//
+// Three kinds of point do not age: the vault's newest point, its newest point that is not from the middle of a restore,
+// and a named point that the primary still has. A point that ceases to be one of these begins to age with the next
+// call.
 func (v *Vault) age(elapsed time.Duration) {
 	var drop []events.Position
 	whole := v.newestWhole()
@@ -374,7 +378,8 @@ func (v *Vault) closeLayers(at stamp) {
 
 	points.set(RestorePoint{}, at)
 	for _, img := range cat.images {
-		origins[img.active.id] = v.origin(img.active.parent.id) // at the primary the two are one layer
+		// The primary has not closed the image's layer, so its number stands for both the closed layer and the new one.
+		origins[img.active.id] = v.origin(img.active.parent.id)
 	}
 	v.Origins = origins
 	v.Skew += LayerID(len(cat.images))
@@ -410,7 +415,8 @@ func (v *Vault) beforeWrite(image events.ImageID, at stamp) {
 func (v *Vault) beforeEntry(e events.Event, at stamp) {
 	intent := v.store.operations.intentOf(e)
 	removes, loses := v.weigh(intent)
-	// An attack often begins with removals. While there are credits to spare, the writes up to there are saved too.
+	// An attack on the primary often begins with removals. So while there are credits to spare, even a removal that loses
+	// nothing new gets a point, which saves the writes that came before it.
 	savesWrites := removes && len(v.Written) > 0 && v.Credits > creditsMax/2
 	wanted := loses || savesWrites
 	if removal, ok := intent.(events.SnapshotRemoved); ok && v.store.catalogue.schedules.table.Has(removal.Snapshot) {
@@ -522,6 +528,8 @@ func (v *Vault) List() []VaultPoint {
 		if p == nil || point.Partial {
 			continue
 		}
+		// A point expires with its own age, or with the whole vault once that has been idle, not following its replica,
+		// for v.Keep. -1 means that neither time has begun to run.
 		left := time.Duration(-1)
 		if p.Ageing || v.Idle > 0 {
 			left = max(0, v.Keep-max(p.Age, v.Idle))
@@ -541,7 +549,8 @@ func (v *Vault) Clone(ctx context.Context, position events.Position, dir string,
 	if err != nil {
 		return err
 	}
-	// A primary that begins a restore and never ends it must not make the later points unusable.
+	// FinishReplay fails for a point from the middle of a restore. A primary could make all later points unusable by
+	// beginning a restore and never ending it. So the unfinished restores are dropped from the clone first.
 	f.store.jobs.set(slices.DeleteFunc(f.store.jobs.open(), Job.Restores))
 	if err = f.FinishReplay(); err == nil {
 		err = f.Install(ctx, cmp.Or(p.Time, events.InstantOf(time.Now())))
@@ -549,7 +558,8 @@ func (v *Vault) Clone(ctx context.Context, position events.Position, dir string,
 	return errors.Join(err, f.Discard())
 }
 
-// gather adds the record to a checkpoint if it has changed. v may be nil. The caller holds core.applying.
+// gather adds the vault's metadata, its vaultRecord, to a checkpoint if the metadata has changed. v may be nil. The
+// caller holds core.applying.
 func (v *Vault) gather(c *commit) {
 	if v == nil || !v.stale {
 		return

@@ -232,7 +232,8 @@ func (a *Applier) Rebase() {
 // Run syncs, applies and checkpoints until ctx ends or a step fails. It returns ctx's cause or the failure, and all
 // waiters receive the same error. When ctx ends, it takes a final checkpoint.
 func (a *Applier) Run(ctx context.Context) error {
-	// With a delay, the store records up to which message it may apply. Without one, such a record would become false.
+	// An earlier run with a delay may have left a due marker, which says that no later message has been applied. A run
+	// without a delay does not advance that marker, so it would become false.
 	if a.cfg.Delay == nil {
 		if err := a.cfg.Store.Markers().ClearDue(); err != nil {
 			a.fail(err)
@@ -301,9 +302,11 @@ func (a *Applier) Logged(m events.JournalMessage, seq uint64, bytes int) {
 	}
 	if a.safeSeq == a.lastSeq { // otherwise the sync timer is already running
 		wait.Wake(a.syncWanted)
-		a.cfg.Signal.Notify() // the sync may hang
+		// This makes PublishHeads resume its repeated heads. If the sync hangs, the safe mark does not move, and so
+		// triggers no head.
+		a.cfg.Signal.Notify()
 	}
-	// No waiter depends on this mark, so none is woken.
+	// No waiter depends on the Logged mark, so there is no broadcast.
 	a.marks.Logged = m.Ends()
 	a.lastSeq = seq
 }
@@ -366,7 +369,7 @@ func (a *Applier) changedChan() <-chan struct{} {
 // durable. If the applier fails first, done receives that failure. WhenSafe may call done before it returns.
 func (a *Applier) WhenSafe(done func(error)) {
 	a.mu.Lock()
-	if a.safeSeq >= a.lastSeq { // even if the applier has failed since
+	if a.safeSeq >= a.lastSeq { // all is durable, so done gets nil even if the applier has failed
 		a.mu.Unlock()
 		done(nil)
 		return
@@ -383,7 +386,7 @@ func (a *Applier) WhenSafe(done func(error)) {
 	done(err)
 }
 
-// Sync returns when everything logged so far is safe.
+// Sync returns when everything logged so far is durable in the log.
 func (a *Applier) Sync(ctx context.Context) error {
 	done := make(chan error, 1)
 	a.WhenSafe(func(err error) { done <- err })
@@ -424,8 +427,8 @@ func (a *Applier) drained(seq uint64) bool {
 	return err == nil && next.decided == 0 // only an incomplete run is left
 }
 
-// AwaitApplied returns when everything up to a position is applied, even if that is not logged yet. It requests a sync
-// if necessary.
+// AwaitApplied returns when everything up to a position is applied. The position need not be logged yet. Only messages
+// that are durable in the log are applied, so AwaitApplied requests a sync of the log if necessary.
 func (a *Applier) AwaitApplied(ctx context.Context, position events.Position) error {
 	return a.wait(ctx, func() bool {
 		if a.marks.Safe.Position < position {

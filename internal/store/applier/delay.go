@@ -135,8 +135,10 @@ func (a *Applier) makeAllDue() uint64 {
 
 // finishReplay notes that the log has been read after the store was opened, and sets replayTo: the last sequence that
 // may have been applied before this opening. A store that was not closed at a checkpoint is recovering until it has
-// applied that much again. whole is false if the log was not read to its end, or has lost messages. The store then goes
-// on recovering, because its files may hold writes that the replay does not repeat.
+// applied that much again.
+//
+// whole is false if the log was not read to its end, or has lost messages. The store's files may then hold writes that
+// the replay does not repeat. So reaching replayTo ends the recovery only after a call in which whole was true.
 func (a *Applier) finishReplay(whole bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -186,11 +188,12 @@ func (a *Applier) queueDue(ctx context.Context, delay time.Duration, changed <-c
 	return err
 }
 
-// boundWait returns how long to wait before the delayed message at the sequence seq is applied. Normally that is left,
-// the wait that follows from the message's timestamp and the configured delay. If left exceeds the delay, the timestamp
-// lies in the future, and a writer's clock that was a year ahead would stop the copy for a year. So boundWait then
-// notes the local time. That message, and all messages logged by then, are due at the latest one delay after the noted
-// time.
+// boundWait returns how long to wait before the delayed message at the sequence seq is applied. Normally it returns the
+// parameter left, which is the wait that follows from the message's timestamp and the configured delay.
+//
+// If that wait exceeds the delay, the timestamp lies in the future. A writer's clock that was a year ahead would then
+// stop the copy for a year. So boundWait notes the local time. That message, and all messages logged by then, are due
+// at the latest one delay after the noted time.
 func (a *Applier) boundWait(seq uint64, left, delay time.Duration) time.Duration {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -27,10 +27,9 @@ func (g Group) call() {
 	}
 }
 
-// joinedBy returns g if a copy may take its checkpoint early, together with another applier of the group. The copy's
-// applier then receives from the channel to learn when. Otherwise joinedBy returns nil, from which nothing is ever
-// received. age is the age of the copy's oldest message that is in no checkpoint, and interval is the copy's checkpoint
-// interval.
+// joinedBy returns the channel on which an applier waits to take its checkpoint early, together with another applier of
+// the group. The result is g if the applier's copy may do so. Otherwise it is nil, from which nothing is ever received.
+// age is the age of the copy's oldest message that is in no checkpoint, and interval is the copy's checkpoint interval.
 func (g Group) joinedBy(marks Marks, age, interval time.Duration) Group {
 	tooEarly := age < interval/groupAgePart
 	tooBusy := marks.Applied.Bytes > marks.Committed.Bytes+groupBytesMax

@@ -12,7 +12,7 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// syncLoop syncs the log at once if a caller waits for a sync, and otherwise shortly after the first unsafe message.
+// syncLoop syncs the log at once if a caller waits for a sync, and otherwise shortly after a message has been logged.
 // One sync serves all callers that arrived before it began.
 func (a *Applier) syncLoop(ctx context.Context) error {
 	var took time.Duration
@@ -64,8 +64,8 @@ func (a *Applier) syncDelay(took time.Duration) time.Duration {
 // disk is as fast as ever.
 const syncDelayLimit = time.Second
 
-// awaitSyncDue blocks until a caller waits for a sync, or a message has been unsafe for the sync delay. took is the
-// duration of the last sync.
+// awaitSyncDue blocks until a caller waits for a sync, or a logged message has gone without a sync for the sync delay.
+// took is the duration of the last sync, from which that delay is computed.
 func (a *Applier) awaitSyncDue(ctx context.Context, took time.Duration) error {
 	var timeout <-chan time.Time
 	for {
@@ -92,7 +92,8 @@ func (a *Applier) awaitSyncDue(ctx context.Context, took time.Duration) error {
 	}
 }
 
-// becameSafe advances the safe mark, wakes the apply loop, and runs the callbacks of WhenSafe up to seq.
+// becameSafe records that the log is durable up to the message seq, which ends at mark. It wakes the apply loop, and
+// runs the callbacks of WhenSafe that have waited for those messages.
 func (a *Applier) becameSafe(mark events.Mark, seq uint64) {
 	a.mu.Lock()
 	a.marks.Safe = mark
@@ -106,7 +107,9 @@ func (a *Applier) becameSafe(mark events.Mark, seq uint64) {
 			keep = append(keep, w)
 		}
 	}
-	clear(a.waiters[len(keep):]) // a callback would keep its NBD session's buffers alive
+	// Clear the slice's unused tail. A callback that stayed there would keep its NBD session's buffers from being
+	// freed.
+	clear(a.waiters[len(keep):])
 	a.waiters = keep
 	wait.Wake(a.applyReady)
 	a.broadcast()
@@ -116,7 +119,7 @@ func (a *Applier) becameSafe(mark events.Mark, seq uint64) {
 	}
 }
 
-// applyLoop applies the safe messages, in order.
+// applyLoop applies the queued messages to the store, in order, as they become durable in the log.
 func (a *Applier) applyLoop(ctx context.Context) error {
 	var messages []events.JournalMessage
 	for {
@@ -259,7 +262,8 @@ func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
 	defer idle.Stop()
 	lastApplied := a.Marks().Applied // at the previous idle tick
 	since := time.Now()
-	var group Group // nil until this copy may be taken along
+	// group stays nil until this copy may take its checkpoint early, together with another applier of the [Group].
+	var group Group
 	for {
 		select {
 		case <-group:

@@ -124,9 +124,9 @@ type lagCounter struct {
 	polls  int
 }
 
-// poll counts one poll, and returns for how many polls the position follower has stayed below the target, which is an
-// earlier value of the position leader. Once follower has reached the target, or if active is false, the count restarts
-// with the present leader as the target.
+// poll counts one poll, and returns for how many polls a lagging position has failed to reach its target. follower is
+// that position, and leader is the position that it trails. The target is an earlier value of leader. Once follower has
+// reached the target, or if active is false, the count restarts with the present leader as the target.
 func (c *lagCounter) poll(follower, leader events.Position, active bool) int {
 	c.polls++
 	if follower >= c.target || !active {

@@ -188,11 +188,13 @@ func (p *Positions) Pin(id events.DirectoryID, name string, since events.Positio
 }
 
 // Needed returns the position after which a directory's log must be retained. That is the lowest position that a
-// follower has committed, or that [Positions.Pin] holds for a follower that is being admitted. Needed ignores the
-// commit positions of disconnected and removed followers, and of followers for which counts returns false. It also
-// ignores the follower named owner, because the trimmer respects the owner's checkpoint anyway. It returns [Everything]
+// follower has committed, or that [Positions.Pin] holds for a follower that is being admitted. It returns [Everything]
 // if no follower needs the log. Until the followers' positions have been read, it returns zero, which allows no
 // trimming.
+//
+// Needed ignores the commit positions of disconnected and removed followers, and of followers for which the function
+// counts returns false. It also ignores the follower whose name is in the parameter owner, because the trimmer respects
+// the owner's checkpoint anyway.
 func (p *Positions) Needed(id events.DirectoryID, owner string, counts func(events.PositionCommitted) bool) events.Position {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -309,13 +311,15 @@ type reporter struct {
 // and both copies run.
 type reporters []reporter
 
-// withReport returns the connections that report in one follower's name, after connection has reported the committed
-// mark. That connection moves to the end of the list, and connections that have long been silent are dropped. If a
-// connection reports again after another one, that is counted as a return. Repeated returns of two connections show
+// withReport returns the list of one follower's connections, updated with a report of the committed mark on the given
+// connection. That connection moves to the end of the list, and connections that have long been silent are dropped. If
+// a connection reports again after another one, that is counted as a return. Repeated returns of two connections show
 // that two copies run under the same name.
 func (rs reporters) withReport(connection string, mark events.Mark, now time.Time) reporters {
 	r := reporter{connection: connection, grace: reporterGrace}
 	if last := len(rs) - 1; last >= 0 && mark.Position < rs[last].mark.Position {
+		// A connection that starts before the last reported position is no restarted process. It may be a second copy, so
+		// the log is retained for it longer.
 		r.grace = laggingReporterGrace
 	}
 
@@ -355,14 +359,14 @@ func (rs reporters) duplicated() bool {
 	return returning > 1
 }
 
-// marks returns the last reported marks of those connections of one follower whose copies may still be running, lowest
-// first.
+// marks returns the last reported mark of each connection whose copy may still be running, lowest first.
 func (rs reporters) marks(now time.Time) []events.Mark {
 	var marks []events.Mark
 	duplicated := rs.duplicated()
 	for i, r := range rs {
 		isNewest := i == len(rs)-1
 		withinGrace := now.Sub(r.lastSeen) < r.grace
+		// Once two copies are confirmed, a connection that has alternated with another counts even after its grace period.
 		isDuplicate := duplicated && r.returns > 0
 		if isNewest || withinGrace || isDuplicate {
 			marks = append(marks, r.mark)

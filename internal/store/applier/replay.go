@@ -33,7 +33,7 @@ func (a *Applier) Replay(ctx context.Context) error {
 	if err := a.replayUpTo(ctx, state.Last, func(events.Position) error { return nil }); err != nil {
 		return err
 	}
-	a.finishReplay(true)
+	a.finishReplay(true) // the whole log was read
 	return nil
 }
 

@@ -38,7 +38,9 @@ func (a *Applier) Reserve(ctx context.Context, n int) error {
 			return false
 		}
 		overdraws := !a.share.Fits(n)
-		if !a.fits(n) || (overdraws && a.drains()) { // a sync lets the queue be applied, which frees memory
+		if !a.fits(n) || (overdraws && a.drains()) {
+			// Ask for a sync of the journal. Queued messages are applied only once they are durable, and applying them
+			// frees their memory.
 			a.wantedSeq = a.lastSeq
 			wait.Wake(a.syncWanted)
 			return false
@@ -67,6 +69,7 @@ func (a *Applier) drains() bool {
 		return false
 	}
 	next, err := nextStep(a.queue)
+	// decided is zero while the queue ends inside its first run, which cannot be applied until more is logged.
 	return err != nil || next.decided != 0
 }
 

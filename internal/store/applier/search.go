@@ -158,8 +158,8 @@ func Find(ctx context.Context, log *bus.Log, mark events.Mark) (uint64, error) {
 	})
 }
 
-// FirstAfter returns the message that continues a history which ends at mark: see
-// [Find]. It is an error if there is none yet.
+// FirstAfter returns the message that follows mark in the log. It fails if the log has no such message yet, and
+// otherwise as [Find] does.
 func FirstAfter(ctx context.Context, log *bus.Log, mark events.Mark) (events.JournalMessage, error) {
 	seq, err := Find(ctx, log, mark)
 	if err != nil {

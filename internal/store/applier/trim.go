@@ -113,9 +113,10 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 	return t.cut(ctx, cut.seq, cut.previous, committed)
 }
 
-// drop deletes the messages whose sequences are lower than below. The caller guarantees that none of them ends after
-// the mark reach. drop fails if a follower, or a replay from this store's checkpoint committed, needs anything before
-// reach. Every kind of trim goes through drop, so that this check covers them all.
+// drop deletes the messages whose sequences are lower than the sequence below. The caller guarantees that none of them
+// ends after the mark reach. committed is this store's checkpoint. drop fails if the mark reach lies after that
+// checkpoint, or after the position from which a follower needs the log. Every kind of trim goes through drop, so that
+// this check covers them all.
 func (t *trimmer) drop(ctx context.Context, below uint64, reach, committed events.Mark) error {
 	if needed := min(t.needed, committed.Position); reach.Position > needed {
 		return fault.New(fault.Internal, "broken invariant: a trim would reach %v, but the log is needed after %v", reach.Position, needed)
@@ -125,7 +126,9 @@ func (t *trimmer) drop(ctx context.Context, below uint64, reach, committed event
 		return err
 	}
 	t.refused = time.Now()
-	if first, _, ok := t.log.FirstOfBlock(below); ok { // the whole blocks may make room for the rest
+	// A trim inside a block file rewrites that file, for which the disk has no space. Deleting the whole block files
+	// before it needs no space, and may free enough.
+	if first, _, ok := t.log.FirstOfBlock(below); ok {
 		if err := t.log.Trim(ctx, first); err != nil {
 			return err
 		}
@@ -143,8 +146,9 @@ func (t *trimmer) cut(ctx context.Context, below uint64, reach, committed events
 	return t.log.Keep(ctx, 0, 0) // release any space still granted for history
 }
 
-// BetweenTrims calls f while no trim runs, with the position after which the log is complete, and returns f's error. If
-// f registers a follower at or after that position, the next trim respects it.
+// BetweenTrims calls f while no trim runs, and returns f's error. f receives the position where the log begins: the log
+// has every entry after that position. If f registers a follower at or after that position, the next trim keeps the
+// entries that this follower needs.
 func (a *Applier) BetweenTrims(ctx context.Context, f func(begins events.Position) error) error {
 	a.trimming.Lock()
 	defer a.trimming.Unlock()
@@ -162,7 +166,7 @@ func (a *Applier) LogStart(ctx context.Context) (events.Position, error) {
 	return a.logStart(ctx)
 }
 
-// logStart is LogStart for a caller that holds trimming.
+// logStart returns the position after which the log has every entry. The caller holds a.trimming.
 func (a *Applier) logStart(ctx context.Context) (events.Position, error) {
 	logged := a.Marks().Logged.Position
 	state, err := a.cfg.Log.State(ctx)
@@ -269,8 +273,8 @@ func (t *trimmer) trimHistory(
 	return t.log.Keep(ctx, end.seq, keptFrom(cut))
 }
 
-// historyEnd returns the end of the log's history, the old messages that are retained only on request. That is where
-// the log would begin if every message for which unneeded is true were trimmed.
+// historyEnd returns where the log's history ends. The history is the old messages that could be trimmed, but are
+// retained on request. It reaches up to the first later message for which the predicate unneeded is false.
 func (t *trimmer) historyEnd(ctx context.Context, state bus.State, unneeded func(uint64, events.Mark) bool) (place, error) {
 	known := min(max(state.First, t.log.KeptBelow()), state.Last+1) // the messages before it are history already
 	end, err := t.search(ctx, known, state.Last+1, nearEnd, unneeded)

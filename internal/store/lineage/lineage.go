@@ -87,9 +87,9 @@ func (h History) Covers(other History) bool {
 func (h History) Lacks(at events.Position) bool {
 	i, found := h.find(at.Tag())
 	switch {
-	case found: // the history lacks it if it has left that tag earlier
+	case found: // it is lacking if a later claim has ended that tag before the position
 		return i+1 < len(h.Tags) && at > h.exit(i).Position
-	case i > 0: // all tags from the first known one on are known
+	case i > 0: // only the oldest tags are forgotten, so a missing tag after a known one was never in this history
 		return true
 	default: // the tag precedes the known ones
 		return len(h.Tags) > 0 && at > h.Tags[0].Predecessor.Position
@@ -145,7 +145,7 @@ func (h History) contains(p point) answer {
 	i, found := h.find(at.Tag())
 	if !found {
 		if i > 0 {
-			return no // all tags from the first known one on are known
+			return no // only the oldest tags are forgotten, so a missing tag after a known one was never in this history
 		}
 		return h.containsForgotten(p.mark)
 	}

@@ -149,7 +149,8 @@ func Connect(cfg Config) (*Bus, error) {
 		cfg:       cfg,
 	}
 	b.js = retryingJS{js, b}
-	b.clustered() // check now, while the connection is up
+	// clustered remembers a positive answer. Call it now, because the cluster's name is unknown while the connection is down.
+	b.clustered()
 	if b.syncer == nil {
 		b.syncer = Unsynced{}
 	}

@@ -21,9 +21,9 @@ const PurgeSlack = 8 << 20
 // messageOverhead is how many bytes the server stores for each message, at least, besides its subject and data.
 const messageOverhead = 30
 
-// PurgePoint returns the highest sequence below which a stream may be purged so that at least [PurgeSlack] bytes of
-// messages remain ahead of the sequence before. It returns zero if the stream does not hold that many bytes ahead of
-// that sequence.
+// PurgePoint returns the highest sequence below which a stream may be purged. The parameter before is the sequence of a
+// message that must be safe from the purge. At least [PurgeSlack] bytes of older messages must remain in front of it.
+// PurgePoint returns zero if the stream does not hold that many.
 func (b *Bus) PurgePoint(ctx context.Context, stream string, before uint64) (uint64, error) {
 	state, err := b.State(ctx, stream)
 	if err != nil || state.Bytes <= PurgeSlack {
@@ -77,7 +77,8 @@ func (b *Bus) Purge(ctx context.Context, stream, subject string, below uint64) e
 	if err := b.syncer.Trimmed(ctx, stream); err != nil {
 		return err
 	}
-	return b.Sync(ctx, stream) // the server records a purge at the stream's end
+	// The server records a purge at the stream's end, so syncing the stream makes the purge durable.
+	return b.Sync(ctx, stream)
 }
 
 // purgeOptions returns the options of a purge that drops the messages whose sequences are less than below. An empty

@@ -99,16 +99,18 @@ func (b *Bus) publishError(err error) error {
 	return err
 }
 
-// limitError wraps the error of creating or resizing a stream, and adds a remedy if the servers lack room. what is the
-// verb for the error text, such as "create". Room can be lacking even for an empty stream: an external server reserves
-// the byte limits of all its streams, and refuses to reserve more than it has.
+// limitError wraps the error of creating or resizing a stream, and adds a remedy if the servers lack room. The
+// parameter what is the verb for the error text, such as "create". Room can be lacking even for an empty stream: an
+// external server reserves the byte limits of all its streams, and refuses to reserve more than it has.
 func (b *Bus) limitError(what string, s events.Stream, err error) error {
 	if full := b.publishError(err); errors.Is(full, ErrFull) {
 		return fault.New(fault.NoSpace, "%s stream %s: the NATS server has no room left for its %d MiB: "+
 			"raise max_file_store in its configuration, or lower --journal-max-bytes: %w",
 			what, s.Name, s.MaxBytes>>20, full)
 	}
-	if codeOf(err) == codeNoPlacement && b.Replicas() > 1 { // an offline node counts, if the cluster's leader has seen it
+	// The cluster has found too few nodes for the replicas. It can use a node that is offline, but only if its leader has
+	// seen that node run.
+	if codeOf(err) == codeNoPlacement && b.Replicas() > 1 {
 		return fmt.Errorf("%s stream %s: it needs %d nodes with room that have run since the others were started: "+
 			"start the one that is away, or a new one: %w", what, s.Name, b.Replicas(), err)
 	}

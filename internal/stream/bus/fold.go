@@ -263,6 +263,7 @@ func (r *foldReader) read(ctx context.Context) error {
 			return nil
 		})
 	}
+	// Seek at the first read. With Skip, also seek at each restart, in order to jump over messages that are gone.
 	if r.next == 0 || f.cfg.Recovery == Skip {
 		if err := r.seek(ctx); err != nil {
 			return err
@@ -338,7 +339,7 @@ func (f *Fold) Reconcile(ctx context.Context, stream string, decide func() event
 	defer f.endCommit()
 	for {
 		seq, err := f.commit(ctx, stream, func() (events.Fact, error) { return decide(), nil })
-		if seq == 0 {
+		if seq == 0 { // decide has returned nil, or the commit has failed
 			return err
 		}
 	}
@@ -382,11 +383,12 @@ type Batch struct {
 	Done func(stored int, err error)
 }
 
-// CommitAll publishes the batches that decide derives from the state, at most one per stream, each on the condition
-// that the state is current for its stream. decide runs once, under the lock. A batch's stored facts, and the message
-// that overtook it, are folded before the next batch is sent and before CommitAll returns, so the caller can decide
-// again at once. A batch's failure is reported only to its Done. When CommitAll returns an error, a batch whose Done
-// was not called may be stored, in part or whole.
+// CommitAll publishes the batches of facts that decide derives from the state, at most one per stream. decide runs
+// once, under the lock. A batch is stored only as far as no other writer has published to its stream first.
+//
+// After each batch, CommitAll folds the facts that were stored, and the message of a writer that was faster. So the
+// caller can decide again as soon as CommitAll returns. A batch's failure is reported only to its Done. When CommitAll
+// returns an error, a batch whose Done was not called may be stored, in part or whole.
 func (f *Fold) CommitAll(ctx context.Context, decide func() ([]Batch, error)) error {
 	if err := f.beginCommit(ctx); err != nil {
 		return err

@@ -43,8 +43,9 @@ type readSpec struct {
 	ahead   int       // bytes requested at a time; zero: the connection's default
 }
 
-// follow calls f with every message of the stream r from the sequence from on, until ctx ends or an error is final. It
-// restarts the reader if the reader is interrupted, or if a message that the stream holds does not arrive.
+// follow calls f with every message of the stream r.stream, starting at the sequence in from. It runs until ctx ends or
+// an error is final. It restarts the reader if the reader is interrupted, or if a message that the stream holds does
+// not arrive.
 func (b *Bus) follow(ctx context.Context, r readSpec, from uint64, f func(Message) error) error {
 	next := from
 	for restarted := false; ; restarted = true {
@@ -258,7 +259,8 @@ func (b *Bus) nextMessage(ctx context.Context, in incoming, r readSpec, sequence
 		case errors.Is(err, ErrNotFound):
 			return delivered{}, err
 		case err == nil:
-			// The consumer may be gone. The client library would not notice: each wait is shorter than its heartbeat timeout.
+			// If the message exists by now, further silence must restart the reader, because the consumer may be gone. The
+			// client library would not notice that: each wait is shorter than its heartbeat timeout.
 			stored = sequence <= info.State.LastSeq
 		}
 	}
@@ -273,7 +275,7 @@ func (b *Bus) ReadTo(ctx context.Context, stream string, from, to uint64, f func
 	return b.readTo(ctx, readSpec{stream: stream, last: to}, from, f)
 }
 
-// readTo calls f with every message from the sequence from to the sequence r.last, inclusive.
+// readTo calls f with every message whose sequence is at least from and at most r.last.
 func (b *Bus) readTo(ctx context.Context, r readSpec, from uint64, f func(Message) error) error {
 	if from > r.last {
 		return nil
@@ -338,8 +340,9 @@ func (b *Bus) Last(ctx context.Context, stream, subject string) (Message, error)
 	return Message{m.Sequence, m.Subject, m.Data}, nil
 }
 
-// Matching returns, in order, those messages of a stream up to the sequence to whose subjects match any of the filters.
-// It sends one request for each matching message, so it suits only filters that match few messages.
+// Matching returns, in order, the messages of a stream whose subjects match any of the filters. The parameter to is the
+// last sequence to consider. Matching sends one request for each matching message, so it suits only filters that match
+// few messages.
 func (b *Bus) Matching(ctx context.Context, stream string, to uint64, filters ...string) ([]Message, error) {
 	s, err := b.js.Stream(ctx, stream)
 	if err != nil {

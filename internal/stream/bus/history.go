@@ -90,7 +90,7 @@ func (l *Log) Grant(ctx context.Context, has, wants uint64) (uint64, error) {
 }
 
 // Keep records how much of the log is history, that is, old messages that would otherwise have been trimmed. The
-// history consists of the messages before the sequence below, and bytes is their total size. If the space that
+// parameter below is the first sequence after the history, and bytes is the history's total size. If the space that
 // [Log.Grant] has reserved for history is far larger than needed, Keep shrinks it. Calls must not be concurrent, as
 // with [Log.Trim].
 func (l *Log) Keep(ctx context.Context, below, bytes uint64) error {
@@ -170,7 +170,9 @@ func (l *Log) setBoundsOrShrinkGrant(ctx context.Context, b bounds) error {
 // caller holds l.resizing, unless the log is still being opened.
 func (l *Log) setBounds(ctx context.Context, b bounds) error {
 	cfg := l.stream.CachedInfo().Config
-	if l.bus.clustered() { // the stream may have gained replicas since, which an update would remove
+	// Fetch the current configuration. The stream may have gained replicas since it was cached, and an update with the
+	// cached one would remove them.
+	if l.bus.clustered() {
 		now, err := l.bus.js.Stream(ctx, l.name)
 		if err != nil {
 			return err

@@ -149,6 +149,8 @@ func (b *Bus) ExistingLog(ctx context.Context, name string) (*Log, error) {
 	}
 	state := stateOf(info)
 	l.cacheState(state, 0)
+	// How much of the log is only history is not known yet. Until a trim measures it, assume that the history fills the
+	// space that it was granted.
 	l.kept.Store(min(state.Bytes, state.granted))
 	return l, nil
 }
@@ -163,9 +165,9 @@ func (b *Bus) RemoveLog(ctx context.Context, name string) error {
 	return b.RemoveLogWhile(ctx, name, func(context.Context) error { return nil })
 }
 
-// RemoveLogWhile deletes a journal stream as long as allowed returns nil, and otherwise returns the error of allowed. A
+// RemoveLogWhile deletes a journal stream, unless the callback allowed returns an error, which is then returned. A
 // missing stream is no error. JetStream has no conditional delete, and in a cluster a request may be resent much later.
-// So allowed is called again just before each request.
+// So the callback is called again just before each request.
 func (b *Bus) RemoveLogWhile(ctx context.Context, name string, allowed func(context.Context) error) error {
 	if err := b.closeFront(ctx, name); err != nil {
 		return err
@@ -411,7 +413,8 @@ func (l *Log) checkExists(ctx context.Context) error {
 	return nil
 }
 
-// isStored reports whether the message at a sequence is data. It returns [ErrOvertaken] if another message is there.
+// isStored reports whether the log's message at seq has exactly the bytes in data. It returns false if there is no
+// message at seq, and [ErrOvertaken] if a different message is there.
 func (l *Log) isStored(ctx context.Context, seq uint64, data []byte) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
@@ -453,6 +456,7 @@ func (l *Log) State(ctx context.Context) (State, error) {
 	state, err := l.bus.State(ctx, l.name)
 	l.sizing.Lock()
 	defer l.sizing.Unlock()
+	// If a trim has ended during the request, the reply may show the size from before that trim, so it is not cached.
 	if err == nil && trims == l.trims {
 		l.cacheState(state, version)
 	}

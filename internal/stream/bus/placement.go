@@ -62,7 +62,8 @@ func (b *Bus) CheckReplaceable(ctx context.Context, name events.DirectoryName, i
 
 	// A server of the journal is offline, so try whether the cluster can create a stream.
 	trial := events.Stream{Name: trialPrefix + string(id), MaxBytes: 1}
-	if err := b.RemoveLog(ctx, trial.Name); err != nil { // a trial stream that a crash has left proves nothing
+	// A crash may have left the stream of an earlier trial. Remove it, or this trial would pass without creating one.
+	if err := b.RemoveLog(ctx, trial.Name); err != nil {
 		return err
 	}
 	if err := b.EnsureStreams(ctx, []events.Stream{trial}); err != nil {

@@ -145,7 +145,8 @@ func (b *Bus) sendChained(stream string, last uint64, facts []events.Fact) ([]je
 	return answers, nil
 }
 
-// awaitAck waits for the acknowledgement of one message, for at most [requestTimeout].
+// awaitAck waits for the acknowledgement of one message. The JetStream client ends the wait with an error after
+// [requestTimeout].
 func awaitAck(ctx context.Context, answer jetstream.PubAckFuture) error {
 	select {
 	case <-answer.Ok():

@@ -190,7 +190,8 @@ func (p *pushed) control(msg *nats.Msg) error {
 	return nil
 }
 
-// deliveryConfig describes a push consumer that sends each message once to the subject to, beginning at the sequence from.
+// deliveryConfig describes a push consumer that sends each message once to the given subject, beginning at the given
+// sequence.
 func deliveryConfig(to string, from uint64) jetstream.ConsumerConfig {
 	return jetstream.ConsumerConfig{
 		DeliverPolicy:     jetstream.DeliverByStartSequencePolicy,
@@ -212,7 +213,7 @@ func (b *Bus) deliver(ctx context.Context, stream string, from uint64) (in incom
 	if err != nil {
 		return nil, nil, err
 	}
-	// Flow control bounds the bytes in flight.
+	// The subscription needs no limits of its own (-1), because flow control bounds the bytes in flight.
 	if err := sub.SetPendingLimits(-1, -1); err != nil {
 		return nil, nil, errors.Join(err, sub.Unsubscribe())
 	}

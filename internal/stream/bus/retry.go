@@ -239,7 +239,8 @@ func (r retryingJS) Stream(ctx context.Context, name string) (jetstream.Stream, 
 // returned takes requests a moment before the cluster's leader has its report.
 const rejoinTimeout = 3 * time.Second
 
-// CreateStream implements [jetstream.JetStream].
+// CreateStream implements [jetstream.JetStream]. If the stream cannot be placed because a server counts as offline, it
+// retries for up to rejoinTimeout, because that server may just have returned.
 func (r retryingJS) CreateStream(ctx context.Context, cfg jetstream.StreamConfig) (jetstream.Stream, error) {
 	create := func(ctx context.Context) (jetstream.Stream, error) { return r.JetStream.CreateStream(ctx, cfg) }
 	for began := time.Now(); ; {

@@ -84,7 +84,8 @@ func (r *roaming) open(ctx context.Context) error {
 			return err
 		}
 		r.spec.created = info.Created
-		// Nothing is delivered before there is a subscriber, so messages do not delay the reply.
+		// The consumer is created before the subscription. It delivers nothing without a subscriber, so the reply to its
+		// creation does not queue after messages.
 		to := b.nc.NewInbox()
 		if r.pending, err = r.createConsumer(ctx, to); err != nil {
 			return err
@@ -95,7 +96,8 @@ func (r *roaming) open(ctx context.Context) error {
 		if r.from == 0 && r.pending == 0 { // no subject has a message, so a later delivery begins after the stream's current end
 			r.from = info.State.LastSeq + 1
 		}
-		// Bound the bytes in flight: the pings between the cluster's servers queue after this data.
+		// The bytes in flight are bounded, because they delay the pings between the cluster's servers. A reader at another
+		// site (peerUser) always gets the largest bound.
 		ahead := min(cmp.Or(r.spec.ahead, b.pullBytes), windowMax)
 		if b.peerUser {
 			ahead = windowMax
@@ -234,7 +236,7 @@ func listen(nc *nats.Conn, subject string, termEnded <-chan struct{}) (*inbox, e
 	}
 	in.Subscription = sub
 	sub.SetClosedHandler(func(string) { close(in.messages) })
-	// Flow control bounds the bytes in flight.
+	// -1 lifts the subscription's limits. The consumer's flow control already bounds the bytes in flight.
 	if err := sub.SetPendingLimits(-1, -1); err != nil {
 		in.close()
 		return nil, err

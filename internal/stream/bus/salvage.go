@@ -120,7 +120,8 @@ func (b *Bus) Copy(ctx context.Context, stream string, next uint64, to events.St
 		if err := b.checkLogSpace(); err != nil {
 			return err
 		}
-		if b.clustered() { // one at a time: an election could drop some from the middle
+		// A cluster gets one message at a time. With several in flight, an election could drop one and store later ones.
+		if b.clustered() {
 			_, err := b.storeReplicated(ctx, to.Name, nil, streamMsg(to.Name, subject, m.Data))
 			if err == nil {
 				b.space.Wrote(len(m.Data))

@@ -77,7 +77,8 @@ func (b *Bus) NewestSnapshot(ctx context.Context, stream string) (Snapshot, erro
 		if !errors.Is(err, ErrGap) && !isUnreadable(err) {
 			return s, err
 		}
-		tried = end.Sequence // a newer snapshot may have purged this one
+		// The snapshot need not be damaged: a newer one may have ended meanwhile, and purged it. So look again.
+		tried = end.Sequence
 	}
 }
 

@@ -12,9 +12,9 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// Sweep drops the messages whose subjects match filter and whose sequences are less than below, which must be greater
-// than 1. It syncs nothing, so it is only for records that do no harm if a power cut brings them back. The server does
-// not rewrite a block file for such a purge.
+// Sweep drops the messages whose subjects match filter, and that come before a given sequence. That sequence, the
+// parameter below, must be greater than 1. Sweep syncs nothing, so it is only for records that do no harm if a power
+// cut brings them back. The server does not rewrite a block file for such a purge.
 func (b *Bus) Sweep(ctx context.Context, stream, filter string, below uint64) error {
 	if err := b.checkPurgeSpace(); err != nil {
 		return fmt.Errorf("purge %s: %w", filter, err)
@@ -38,9 +38,10 @@ type catchUp struct {
 }
 
 // newCatchUp helps a watch to detect that it has seen all messages that existed at its start, and calls caughtUp once
-// when it has. Normally the watch counts its messages and calls done. But if a message is purged before its delivery,
-// the count is never reached. So a goroutine also asks the server periodically whether any matching message is left.
-// For that, the watch must store in next the sequence after each message that it has processed.
+// when it has. Normally the watch counts its messages, and calls the result's done function. But if a message is purged
+// before its delivery, the count is never reached. So a goroutine also asks the server periodically whether any
+// matching message is left. For that, the watch must keep the result's next field at the sequence after the last
+// message that it has processed.
 func (b *Bus) newCatchUp(ctx context.Context, stream, filter string, caughtUp func()) *catchUp {
 	ctx, cancel := context.WithCancel(ctx)
 	var looking sync.WaitGroup

@@ -108,6 +108,7 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 	}
 	sequence, err := l.cfg.Journal.Append(ctx, subject, data, last)
 	if err == nil && route == journalFirst {
+		// The copy in the ring lets a later flush sync only the ring. False says that the journal has the message already.
 		l.writeFrame(m, false)
 	}
 	return sequence, err
@@ -287,7 +288,8 @@ func (l *Log) queueTakes(bytes int) bool {
 func (l *Log) awaitLogged(ctx context.Context, sequence uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, stuckTimeout)
 	defer cancel()
-	why := bus.ErrUndecided // or the last error of the queue's append, once there is one
+	// If the wait times out, why gives the cause: the last error of an append from the queue, or else ErrUndecided.
+	why := bus.ErrUndecided
 	err := l.await(ctx, func() (bool, error) {
 		why = cmp.Or(l.stuck, why)
 		return len(l.queue) == 0 || l.queue[0].sequence > sequence, l.failure
@@ -366,7 +368,8 @@ func (l *Log) WhenFlushed(sequence uint64, done func(error)) {
 	case sequence <= l.cover.durable(): // nothing needs a sync
 		l.mu.Unlock()
 		done(nil)
-	case sequence <= l.cover.covered && l.state == open && refusalOf(l.stuck) == "": // a sync of the ring is enough
+		// A sync of the ring is enough if the ring has all the messages, and the journal has not refused one for good.
+	case sequence <= l.cover.covered && l.state == open && refusalOf(l.stuck) == "":
 		l.waiters = append(l.waiters, done)
 		if len(l.queue) > 0 {
 			wait.Wake(l.wake)

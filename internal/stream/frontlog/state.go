@@ -93,9 +93,9 @@ func (l *Log) fail(err error) {
 	l.lockAndEnter(closing)
 }
 
-// runRing is the goroutine of one ring, the front log's local file: it creates the ring, serves it, and closes it.
-// Afterwards the log is idle if the ring was only given back, so that another ring may follow. Otherwise the log is
-// closed.
+// runRing is the goroutine of one ring, the front log's local file: it creates the ring, serves it, and closes it. If
+// the ring has ended only for lack of use or of disk space, the log becomes idle, and another ring may follow.
+// Otherwise the log is closed.
 func (l *Log) runRing() {
 	site := l.cfg.Site
 	defer site.release()
@@ -222,7 +222,8 @@ func (l *Log) dispose(ctx context.Context, r *ring.Ring, err error) error {
 		err = r.Refuse(why)
 	case err != nil:
 		return err
-	case l.cfg.RecordRing(0) != nil: // the copy is closed by now, or has failed: its next opening checks the receipt
+	case l.cfg.RecordRing(0) != nil:
+		// The ring's number could not be cleared, because the copy is closed by now or has failed.
 		l.lockAndEnter(closing) // no other ring is to take its place
 		err = r.LeaveReceipt()
 	default:
@@ -236,10 +237,12 @@ func (l *Log) dispose(ctx context.Context, r *ring.Ring, err error) error {
 	return err
 }
 
-// refusalOf returns the refusal of a ring that a journal's error implies; empty if the error may be temporary.
+// refusalOf takes the error of an append to the journal or of its sync, and returns why the journal will never accept
+// the messages of the ring file. It returns "" if err is nil or may be temporary.
 func refusalOf(err error) ring.Refusal {
 	switch {
 	case errors.Is(err, bus.ErrUnverified):
+		// This error comes with ErrOvertaken, but the journal could not be read to confirm that another writer was faster.
 		return ""
 	case errors.Is(err, bus.ErrOvertaken):
 		return ring.Overtaken

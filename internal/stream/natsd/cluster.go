@@ -156,8 +156,8 @@ func shortenElections() bool {
 	if !knownDefaults {
 		return false
 	}
-	// Heartbeats are most of an idle cluster's work. But a leader skips the one after a write, so two intervals and any
-	// delay must fit into the shortest election timeout.
+	// The interval should be long, because heartbeats are most of an idle cluster's work. But a leader skips the
+	// heartbeat after a write, so two intervals and any delay must fit into the shortest election timeout.
 	leaderHeartbeat = 500 * time.Millisecond
 	lostQuorumCheck = time.Second
 	setElections(0)

@@ -90,6 +90,8 @@ type recoveryJournal struct {
 	stream jetstream.Stream // set by State
 }
 
+// State returns the stream's creation time and range of sequences, or zero if the stream does not exist. It also sets
+// r.stream, which Message and Append need.
 func (r *recoveryJournal) State(ctx context.Context) (_ ring.State, err error) {
 	r.stream, err = r.js.Stream(ctx, r.name)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
@@ -101,6 +103,7 @@ func (r *recoveryJournal) State(ctx context.Context) (_ ring.State, err error) {
 	return ring.State{Created: events.InstantOf(info.Created), First: info.State.FirstSeq, Last: info.State.LastSeq}, nil
 }
 
+// Message returns the data of the message with a sequence, or nil if the stream has no such message.
 func (r *recoveryJournal) Message(ctx context.Context, sequence uint64) ([]byte, error) {
 	m, err := r.stream.GetMsg(ctx, sequence)
 	if errors.Is(err, jetstream.ErrMsgNotFound) {

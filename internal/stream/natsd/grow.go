@@ -326,7 +326,7 @@ func retryLogged(ctx context.Context, cfg Config, what string, try func() error)
 // conversion from a single server to a cluster) is unfinished. checkStartable has the side effects of
 // [jsfile.Store.Check], and marks the store as clustered if its growth is complete.
 func checkStartable(cfg Config) error {
-	if cfg.Cluster == nil { // a member checks its store in [newVoter]
+	if cfg.Cluster == nil { // a cluster's server checks its store in [newVoter] instead
 		if err := cfg.store().Check(); err != nil {
 			return err
 		}

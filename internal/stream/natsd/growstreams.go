@@ -106,7 +106,7 @@ func connectLocal(s *Server, more ...nats.Option) (*localClient, error) {
 }
 
 // eachStream calls do for every stream that is being brought into the cluster, several at a time. It retries each call
-// until it succeeds or fails permanently, and meanwhile logs the text what (see [retryLogged]).
+// until it succeeds or fails permanently. The parameter what is the text to log during the retries (see [retryLogged]).
 func (g *grower) eachStream(ctx context.Context, what string, do func(context.Context, adoptedStream) error) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(streamsAtOnce)
@@ -173,6 +173,7 @@ func readContent(ctx context.Context, s jetstream.Stream) (content, error) {
 		return c, nil
 	}
 
+	// A crash may have left the consumer of an earlier read, so delete that first.
 	if info.State.Consumers > 0 {
 		if err := s.DeleteConsumer(ctx, readerName); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
 			return c, err

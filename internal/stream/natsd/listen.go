@@ -53,14 +53,15 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, auth *authenticator)
 		}
 
 		shutDown(srv)
+		// Another process may have taken the address since awaitAddress found it free, so try again.
 		if try == listenTries {
 			return nil, fmt.Errorf("NATS server on %s with store %s did not start: its log says why", cfg.Listen, cfg.Dir)
 		}
 	}
 }
 
-// awaitAddress waits until a TCP address is free to listen on, for at most addressTimeout. The text in callers, such as
-// "NATS clients", names in the error what the address is for.
+// awaitAddress waits until a TCP address is free to listen on, for at most addressTimeout. The parameter callers, such
+// as "NATS clients", says in an error what the address is for.
 func awaitAddress(ctx context.Context, address, callers string) error {
 	ctx, cancel := context.WithTimeout(ctx, addressTimeout)
 	defer cancel()

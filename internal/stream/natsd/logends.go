@@ -160,7 +160,8 @@ func (m *Member) watchFolders(ctx context.Context) {
 			}
 			isLog := filepath.Dir(folder) == jsfile.RaftFolder(m.cfg.Dir)
 			m.unsound.Store(&unsoundStore{why: "the files in " + folder + " were deleted while NATS used them", urgent: isLog})
-			if isLog { // no other fault may replace an urgent one
+			// The loss of a Raft log is urgent, so a later folder must not overwrite it in m.unsound.
+			if isLog {
 				break
 			}
 		}

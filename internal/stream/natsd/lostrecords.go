@@ -185,6 +185,7 @@ func (all roll) decideTorn(self report) decision {
 // member stays out of the elections instead. The elections then need the vote of self. That vote is harmless: of three
 // members, the two that vote include the one with the latest log. The caller has checked that all members have replied.
 func (all roll) waitsInstead(self report) bool {
+	// If the others cannot elect without self, and one of them cannot vote anyway, that member is the one that stays out.
 	cannotVote := func(r report) bool { return !all.trusts(r) || r.fresh() }
 	if !all.spares(self) && slices.ContainsFunc(all, cannotVote) {
 		return true

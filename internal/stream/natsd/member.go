@@ -189,7 +189,7 @@ func gather[Answer any](ctx context.Context, m *Member, subject string, question
 
 	waiting, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
-	for len(answers) <= m.srv().NumRemotes() {
+	for len(answers) <= m.srv().NumRemotes() { // one answer for each other server, and this server's own
 		msg, err := sub.NextMsgWithContext(waiting)
 		if err != nil {
 			return answers, false, ctx.Err()
@@ -229,6 +229,8 @@ func (m *Member) Majority() error {
 // Awaited returns lines for the operator that say what this server still waits for before it can use the site's
 // streams. An empty result means that the server is ready. An error means that waiting will not help.
 func (m *Member) Awaited(ctx context.Context) ([]string, error) {
+	// withheld says why this server withholds its vote. stamped is true if it votes, and has followed a leader since its
+	// start.
 	withheld, stamped, err := m.voter.waiting()
 	if err != nil {
 		// Wrap the error as a fault, because the process takes any other cause of its end for a signal.
@@ -338,7 +340,8 @@ func (m *membership) begin() error {
 			return err
 		}
 	}
-	return markClustered(m.cfg) // [checkStartable] has refused the store of a single server
+	// The folder cannot be a single server's, because [checkStartable] would have refused it.
+	return markClustered(m.cfg)
 }
 
 func (m *membership) write() error {

@@ -59,10 +59,10 @@ const unrepairedFile = quarantinedStorePrefix + "unrepaired"
 
 func isUnrepaired(path string) bool { return filepath.Base(path) == unrepairedFile }
 
-// quarantineGroups prepares a damaged store for voting, which it must do because too few other members have intact
-// stores. It moves each damaged stream that the other members can replace into the quarantine folder, so that the
-// server copies the stream from them. If any damage cannot be replaced, it leaves a note about that, unrepairedFile. It
-// does nothing if no Raft group is damaged.
+// quarantineGroups prepares a damaged store for voting. The member must vote despite the damage, because too few other
+// members have intact stores. quarantineGroups moves each damaged stream that the other members can replace into the
+// quarantine folder, so that the server copies the stream from them. If any damage cannot be replaced, it leaves a note
+// about that, unrepairedFile. It does nothing if no Raft group is damaged.
 func (v *voter) quarantineGroups(all roll) error {
 	cfg := v.cfg
 	self := v.report()
@@ -85,7 +85,9 @@ func (v *voter) quarantineGroups(all roll) error {
 		}
 	}
 
-	quarantined := quarantinedStores(cfg.Dir) // the others must see unrepairedFile before the member stops reporting its damage
+	// Report the quarantine folder's content now. The other members distrust a store whose report lists unrepairedFile,
+	// and they must see that note before this member stops reporting the damage itself.
+	quarantined := quarantinedStores(cfg.Dir)
 	v.change(func(s *storeStatus) { s.Quarantined = quarantined })
 	return nil
 }

@@ -178,9 +178,10 @@ func makeSingle(c *server.FileStreamInfo) {
 	c.AllowAtomicPublish = false
 }
 
-// replay appends to the stream name the messages that its Raft log, in the folder log, holds beyond the stream's end.
-// That includes entries that never reached a majority, because the one surviving node cannot tell them from
-// acknowledged entries. It returns [jsfile.ErrRaftLog] if the log does not continue the stream or is unreadable.
+// replay appends to the named stream the messages that its Raft log holds beyond the stream's end. log is the folder of
+// that Raft log. Entries that never reached a majority are appended too, because the one surviving node cannot tell
+// them from acknowledged entries. It returns [jsfile.ErrRaftLog] if the log does not continue the stream or is
+// unreadable.
 func (l *localClient) replay(ctx context.Context, name, log string) error {
 	s, err := l.js.Stream(ctx, name)
 	if err != nil {

@@ -72,7 +72,7 @@ func (s *Server) restart(ctx context.Context) error {
 		return err
 	}
 	select {
-	case <-s.cfg.frozen: // signalled by other streams of the old server
+	case <-s.cfg.frozen: // drop a signal from another stream of the old server, which would cause a second restart
 	default:
 	}
 	return s.listenAgain(ctx, s.cfg)
@@ -100,7 +100,8 @@ func probeSpace(dir string) error {
 	if err != nil {
 		return err
 	}
-	if _, err = io.CopyN(file, rand.Reader, diskspace.FileSizeMin); err == nil { // zeroes may be compressed
+	// The bytes are random, because a file system that compresses would need almost no space for zeroes.
+	if _, err = io.CopyN(file, rand.Reader, diskspace.FileSizeMin); err == nil {
 		err = file.Sync()
 	}
 	return errors.Join(err, file.Close(), os.Remove(name))
@@ -185,6 +186,7 @@ func (m *Member) revive(ctx context.Context) error {
 		return err
 	}
 
+	// If the running server's store was found to be unreliable, the inspection reads every block file.
 	unsound := m.unsound.Load() != nil
 	found, err := inspectStore(m.cfg, unsound)
 	if err != nil {
@@ -270,8 +272,8 @@ const (
 	hangTimeout = 4 * time.Second
 )
 
-// raftGroup returns the server's member of a group, or nil. The server's exported methods would wait for the stream's
-// lock.
+// raftGroup returns the server's member of a Raft group, or nil. It links to an unexported method of the server,
+// because the exported ones would wait for the stream's lock.
 //
 //go:linkname raftGroup github.com/nats-io/nats-server/v2/server.(*Server).lookupRaftNode
 func raftGroup(s *server.Server, name string) server.RaftNode
@@ -286,7 +288,8 @@ func (m *Member) resignOnHang(ctx context.Context, limit time.Duration) {
 			m.resign()
 		})
 		probed := make(chan struct{})
-		go func() { // a stop does not wait for the disk
+		// The probe has its own goroutine, so that this loop can end with ctx even while the disk hangs.
+		go func() {
 			defer close(probed)
 			_ = m.probeDisk() // only a hang matters here
 		}()

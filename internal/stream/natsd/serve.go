@@ -9,7 +9,8 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// createClient is what the server calls for each connection to its own listener. It has no option for a second one.
+// createClient is the unexported method that the NATS server calls for each connection to its own listener. It is
+// linked here because the server has no option for a second listener.
 //
 //go:linkname createClient github.com/nats-io/nats-server/v2/server.(*Server).createClient
 func createClient(s *server.Server, conn net.Conn) unsafe.Pointer
@@ -25,7 +26,7 @@ func (s *Server) Serve(l net.Listener) (stop func()) {
 			go createClient(s.srv(), conn) // it waits for the TLS handshake, and closes conn if the server has stopped
 		})
 	}()
-	return func() { _ = l.Close(); <-done } // nothing is buffered
+	return func() { _ = l.Close(); <-done } // a listener buffers no data, so an error of Close loses nothing
 }
 
 // acceptAll calls serve for each connection, until the listener is closed.

@@ -111,7 +111,8 @@ func repairTorn(ctx context.Context, s *Server, cfg Config) (*Server, error) {
 		cfg.Log.Warn("sync markers of deleted journals were not removed", "error", err)
 	}
 	names, err := s.tornJournals(ctx)
-	if err != nil { // the journal's readers refuse a hole that is not repaired
+	// The start may go on after an error. A hole that stays is not overlooked, because the journal's readers refuse it.
+	if err != nil {
 		cfg.Log.Warn("looking for torn journals", "error", err)
 	}
 	if len(names) == 0 {

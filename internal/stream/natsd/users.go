@@ -210,7 +210,8 @@ func (a *authenticator) set(users map[string]grants.User, complete bool) error {
 	defer a.changing.Unlock()
 	a.mu.Lock()
 	before := a.users
-	conns := maps.Clone(a.conns) // later connections are checked against users
+	// Only the connections that exist now need an update. Check gives later ones their permissions from the new list.
+	conns := maps.Clone(a.conns)
 	a.users = users
 	a.complete = complete
 	a.mu.Unlock()

@@ -303,7 +303,8 @@ func (all roll) decide(self report) decision {
 	return decision{step: vote}
 }
 
-// decideOlder decides what a member does whose store is an older copy or has diverged; why and reason say which.
+// decideOlder decides what a member does whose store is an older copy or has diverged. The parameter why says which of
+// the two is the case, and reason describes it for the operator.
 //
 // If the other members have a leader and a quorum without it, the member gives up its store and starts empty (the step
 // renew). If all members have replied and too few have sound stores, it votes anyway (the step restore), unless another
@@ -405,6 +406,7 @@ type voter struct {
 func newVoter(cfg Config) (*voter, error) {
 	v := &voter{cfg: cfg, wake: make(chan struct{}, 1)}
 	v.status = storeStatus{External: readExternalStamp(cfg).Stamp, Unproven: true, Quarantined: quarantinedStores(cfg.Dir)}
+	// The argument true asks for the thorough inspection.
 	found, err := inspectStore(cfg, true)
 	if err != nil {
 		return nil, err
@@ -527,8 +529,8 @@ func (v *voter) write(record stampRecord) (durable bool) {
 }
 
 // advance writes a new stamp into the store of a member that follows a leader. The stamp is a time that only grows, so
-// that an older copy of the store can be recognized later. advance also records the stamps that the other members have
-// reported in all, and members, the peer ids of the other servers.
+// that an older copy of the store can be recognized later. With the stamp, advance stores the other members' stamps and
+// the peer ids of the other servers. The parameter all has the members' reports, and members has those ids.
 func (v *voter) advance(all roll, members []string) {
 	was := v.currentStatus()
 	record := stampRecord{Restarts: was.Restarts, Seen: map[string]stamp{}, Members: members}
@@ -691,7 +693,8 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 			v.admitted = true
 			v.mu.Unlock()
 		}
-		if len(all) <= len(meta.Peers) { // a member has not replied
+		// meta.Peers leaves this member out, and the list all includes it. So this means that a member has not replied.
+		if len(all) <= len(meta.Peers) {
 			return degradedRollInterval
 		}
 	case !admitted:

@@ -196,8 +196,9 @@ func (f *Folder) DropReceipt(stream string) error {
 }
 
 // refuse moves a ring file whose messages cannot be applied to the journal into the folder of refused rings, for an
-// operator, and logs an error. If the reason is Overtaken, the journal is intact. refuse then leaves a receipt (the
-// ring's header, marked as closed) in the ring's place, because the directory would not open without one.
+// operator, and logs an error. A directory does not open without a receipt for its ring: the ring's header, marked as
+// closed. If the reason is Overtaken, the journal is intact, so refuse leaves a receipt in the ring's place. For any
+// other reason it leaves none, because the journal may lack flushed writes.
 func (f *Folder) refuse(stream string, h Header, why Refusal) error {
 	name := fmt.Sprintf("%s-%016x", stream, cmp.Or(h.Number, newNumber())) // a damaged header has no number
 	kept := filepath.Join(f.dir, refusedFolder, name)

@@ -65,7 +65,8 @@ func (f *Folder) Recover(ctx context.Context, stream string, j Journal) error {
 	if err == nil && why == "" {
 		err = j.Append(ctx, missing)
 	}
-	if err := errors.Join(err, j.Sync(ctx)); err != nil { // after a kill, the journal's earlier messages are not synced either
+	// Sync even if nothing was appended. After the process was killed, the journal's earlier messages may be unsynced too.
+	if err := errors.Join(err, j.Sync(ctx)); err != nil {
 		return err
 	}
 

@@ -38,7 +38,7 @@ func (r *Ring) Number() uint64 { return r.header.Number }
 // the death of the process, but not yet a power loss. Put returns [ErrFull] if it would overwrite a message that is not
 // synced in the journal. After any other error, the frame may or may not be in the file.
 func (r *Ring) Put(f Frame) error {
-	// The frames whose messages are safe in the journal may be overwritten.
+	// The journal is synced up to the sequence f.Safe, so the frames up to there may be overwritten.
 	free := slices.IndexFunc(r.needed, func(p frameOffset) bool { return p.sequence > f.Safe })
 	if free < 0 {
 		free = len(r.needed)
@@ -46,7 +46,7 @@ func (r *Ring) Put(f Frame) error {
 	r.needed = slices.Delete(r.needed, 0, free)
 
 	r.pages = f.encode(r.pages, r.header.Number)
-	at := r.next
+	at := r.next // counted over all laps around the ring, like the offsets in r.needed
 	size := uint64(len(r.pages))
 	if left := lapBytes - at%lapBytes; size > left {
 		at += left // a frame does not wrap around, so it begins the next lap

@@ -84,7 +84,7 @@ func inspectLogs(dir string, streams streamSpans, recorded LogEnds, decode State
 		if err != nil {
 			return found, err
 		}
-		stream, _, _ := StreamOfLog(folder) // RaftLogs has read it
+		stream, _, _ := StreamOfLog(folder) // RaftLogs has read the same folder, and would have returned any error
 		_, wasRecorded := recorded[name]
 		isCurrentLog := owners[stream] == folder && streams[stream] != nil
 		if stream != "" && !wasRecorded && !isCurrentLog {
@@ -213,7 +213,8 @@ func (l *raftLog) readSnapshot(decode StateDecoder) error {
 	entries, err := os.ReadDir(filepath.Join(l.folder, snapshotsFolder))
 	for _, entry := range entries {
 		var end LogEnd
-		_, _ = fmt.Sscanf(entry.Name(), snapshotName, &end.Term, &end.Index) // the comparison fails for any other name
+		// A name that is no snapshot's needs no error check here, because it fails the comparison in the next line.
+		_, _ = fmt.Sscanf(entry.Name(), snapshotName, &end.Term, &end.Index)
 		if entry.Name() == fmt.Sprintf(snapshotName, end.Term, end.Index) && l.end.Before(end) {
 			l.end = end
 		}
@@ -295,7 +296,8 @@ func (l *raftLog) compare(s *streamSpan, folder string) {
 	if s.last < l.snapshotted && (s.invalid || indexedEnd(folder) > s.last) {
 		gaps = append(gaps, gap{s.last + 1, l.snapshotted})
 	}
-	// A journal is only trimmed at its start. If a snapshot lists later messages as deleted, the server has dropped them.
+	// A gap is normally no damage if the snapshot lists its messages as deleted. In a journal it always is: a journal is
+	// only trimmed at its start, so later messages are listed as deleted only if the server has lost them.
 	journal := events.TakesWrites(filepath.Base(folder))
 	for _, g := range gaps {
 		// Only the part of a gap that was not purged, and that the log cannot replay, may be lost.

@@ -56,7 +56,8 @@ func RaftFolder(dir string) string { return filepath.Join(StoreFolder(dir), Syst
 // GroupFolder has the log of a Raft group.
 func GroupFolder(dir, group string) string { return filepath.Join(RaftFolder(dir), group) }
 
-// StoredStreams returns the streams that a folder holds, without the probe and those that are being deleted.
+// StoredStreams returns the names of the streams that a folder holds. It leaves out [ProbeStream], and the streams that
+// are being deleted, whose folders begin with a dot.
 func StoredStreams(dir string) ([]string, error) {
 	entries, err := os.ReadDir(StreamsFolder(dir))
 	if vfs.IgnoreMissing(err) != nil {

@@ -81,7 +81,8 @@ func (m syncMarker) write(block uint64) error {
 	if err == nil {
 		err = syncNames(m.fsync, dir, filepath.Dir(dir))
 	}
-	if err != nil { // the next attempt has to sync the names too
+	// After a failure, remove the marker. The next attempt then finds it new again, and syncs the names.
+	if err != nil {
 		err = errors.Join(err, os.Remove(m.file))
 	}
 	return err

@@ -62,7 +62,8 @@ func (s Store) Protect(open func() (running bool, failure error)) error {
 		}
 		if running {
 			_, unpinned := pinFolders(s.Dir)
-			_ = os.MkdirAll(unpinned, 0o700) // for a new store: at its next start the disk may be full
+			// A new store has no folder for pins yet. Create it now, because the disk may be full at the next start.
+			_ = os.MkdirAll(unpinned, 0o700)
 		}
 		return nil
 	}
@@ -87,7 +88,8 @@ func mayOpenUnpinned(dir string, cause error) error {
 		}
 	}
 	if noSpace(cause) {
-		return tryCreate(StreamsFolder(dir)) // on tmpfs the pins have taken inodes
+		// On tmpfs each hard link counts as an inode, so the links that were made may have left none for the server.
+		return tryCreate(StreamsFolder(dir))
 	}
 	return cause
 }

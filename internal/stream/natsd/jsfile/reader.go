@@ -63,7 +63,9 @@ func (r *Reader) Read(sequence uint64) (data []byte, ok bool) {
 			}
 		case found < sequence:
 			r.offset += int64(length)
-		case found > sequence: // for example, the last block grew just before this one began
+		case found > sequence:
+			// The reader has passed the message. For example, the server appended it to the previous block file just
+			// after the reader had reached the end of that file. Closing makes the next Read search afresh.
 			r.Close()
 			return nil, false
 		default:

@@ -95,7 +95,9 @@ func (c *storeCheck) checkPath(path string) error {
 	}
 	if info.Mode().IsRegular() {
 		if filepath.Ext(path) == blockSuffix {
-			_, err = fileEnd(path) // checkBlocks reads the rest, if the server would
+			// Only the end of a block file is read here. checkBlocks reads the whole of each file that the server will read
+			// at its start.
+			_, err = fileEnd(path)
 		} else {
 			_, err = c.read(path)
 		}
@@ -193,6 +195,8 @@ func (c *storeCheck) checkBlocks(dir string) error {
 			bad.valid = validBytes(name, n, content)
 			held = max(held, lastSequence(content[:bad.valid]))
 		}
+		// A record that looks torn counts as torn only where a crash can explain it: in a block that may not have been
+		// synced, or among messages that the stream's Raft log can replay.
 		if cut == nil && bad.valid < len(content) && looksTorn(content, bad.valid) {
 			// A purge rewrites the first block of a control stream without a sync. No reader needs that block.
 			purged := n == numbers[0] && slices.Contains(events.CompactedStreams(), name)

@@ -315,7 +315,8 @@ func (b *blockFiles) closeIfDeleted() bool {
 	for name := range b.handles.files {
 		b.handles.close(name)
 	}
-	b.newest = 0 // a caller that still has b then syncs all of a new stream of that name
+	// A caller may still have b when the stream is created again. Zero makes its next sync cover all the new files.
+	b.newest = 0
 	if b.marker.file != "" {
 		_ = os.Remove(b.marker.file) // if this fails, the next start removes the marker
 	}
@@ -386,7 +387,8 @@ func (b *blockFiles) syncOldest() error {
 	return b.handles.syncName(b.dir)
 }
 
-// Find returns an error unless a payload is, byte for byte, in a block of a stream.
+// Find returns an error unless payload is, byte for byte, in a block file of the stream. A probe uses it to check that
+// the server stores an acknowledged message in the files that the Syncer syncs.
 func (s *Syncer) Find(stream string, payload []byte) error {
 	b := s.stream(stream)
 	blocks, err := b.list()
