@@ -76,7 +76,8 @@ func (od *openDirectory) checkClaim(reason events.TagReason) error {
 
 	tag := od.Store.Tag()
 	demoted := tag != nil && tag.Reason == events.TagDemoted
-	// A failed promotion may have logged its claim and nothing else.
+	// A failed promotion may have logged its claim and nothing else. It may be repeated, although the latest tag is then
+	// no longer the demotion.
 	promotedHere := tag != nil && tag.Reason == events.TagPromoted && tag.Site == self.UUID
 	claimedOnly := promotedHere && od.Applier.Marks().Logged.Same(tag.Mark)
 	switch {
@@ -128,7 +129,9 @@ func (od *openDirectory) claimTag(ctx context.Context, reason events.TagReason) 
 	// A tag in a lost tail of the log was still handed out, and must not be reused.
 	recorded, _ := od.Store.Markers().RecordedSafe()
 	last := max(od.Applier.Marks().Logged.Position.Tag(), recorded.Position.Tag(), od.res.above)
-	if reason == events.TagForced && last < math.MaxUint32/2 { // the upper half is reserved for ordinary claims
+	// A forced promotion skips tags, because the lost primary may have claimed some that never arrived here. It skips
+	// none in the upper half of the numbers, which is reserved for ordinary claims.
+	if reason == events.TagForced && last < math.MaxUint32/2 {
 		last += attach.ForcedLead
 	}
 	tag, err := last.Next(self.Number)
@@ -139,7 +142,9 @@ func (od *openDirectory) claimTag(ctx context.Context, reason events.TagReason) 
 		reason = events.TagLost // the process died before it could journal the loss
 	}
 
-	if err := od.Journal.CloseFront(ctx); err != nil { // writes that a former owner acknowledged make the claim fail
+	// A former owner's front log may hold acknowledged writes that the journal lacks. CloseFront waits until the journal
+	// has them. The journal then ends later than the caller has read, so the claim fails instead of skipping them.
+	if err := od.Journal.CloseFront(ctx); err != nil {
 		return err
 	}
 	od.front.Begin()
@@ -313,7 +318,8 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 	if fault.CodeOf(err) == fault.Corrupt {
 		d.dir.Log.Warn("demoted without a record in the journal, because the copy here cannot be read", "error", err)
 		d.dir.Emit(events.Failed, err.Error())
-		// A primary accepts no resync request, so any request that the replayer finds was made because of this damage.
+		// The replayer resyncs a damaged copy only for a request whose number is higher than the one recorded here. With
+		// 0, every request counts. That is right because a primary accepts no resync request, so none precedes the damage.
 		if _, err := store.RecordDamage(d.deps.FS, d.dir.Folder(), 0); err != nil {
 			d.dir.Log.Warn("a resync that is requested now may have to be requested again", "error", err)
 		}
@@ -349,6 +355,7 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 
 // countImages returns the number of images at the end of the log, including conflict images retained by a resync.
 func (d *directory) countImages(ctx context.Context) (images int, err error) {
+	// Nothing is demoted here. The reason only tells open that this is no promotion.
 	od, err := d.open(ctx, events.TagDemoted)
 	if err != nil {
 		return 0, err

@@ -47,6 +47,8 @@ func (c cluster) evolve(fact events.Fact, now time.Time) cluster {
 	return c
 }
 
+// evolveCluster applies a fact about a directory's cluster, and announces the change. The first such fact also closes
+// c.clustered.
 func (c *overrides) evolveCluster(id events.DirectoryID, fact events.Fact) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -53,7 +53,8 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 	switch {
 	case err != nil:
 		return nil, err
-	case d.lease == nil: // only a lost lease interrupts a session that can be resumed
+	// Resuming is only for sessions that the loss of the owner's lease interrupts, and this owner has no lease.
+	case d.lease == nil:
 		return b.Device, nil
 	}
 	return newResumable(ctx, b, name), nil
@@ -63,7 +64,8 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 // image that it is bound to. An image is opened read-only if this primary has been replaced, or if the image is
 // read-only, quarantined or blocked by a job.
 func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (_ *binding, err error) {
-	if name.Snapshot != "" { // an acknowledged snapshot may not be applied yet
+	// The snapshot's creation may have been acknowledged, but not yet applied to the store. Wait, so that it is found.
+	if name.Snapshot != "" {
 		if err := od.operations.AwaitSettled(ctx); err != nil {
 			return nil, err
 		}
@@ -97,6 +99,7 @@ func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (
 		session.BeginWriting = func() func(bool) {
 			unclosed := od.res.unclosed
 			end := unclosed.Begin(image.ID())
+			// Once another writer or an operator has taken over the image, it no longer matters how this client leaves.
 			passedOn := func() bool { return session.WriteRight().HandedOver() && unclosed.HasSuccessor(image.ID()) }
 			return func(closed bool) { end(closed || passedOn()) }
 		}
@@ -140,7 +143,8 @@ func (od *openDirectory) listSessions(context.Context, api.Nothing) ([]api.Sessi
 	all := []api.Session{}
 	listed := map[ops.SessionKey]bool{}
 	for _, key := range od.res.sessions.Keys() {
-		key.User = "" // the clients of one socket share a line
+		// Sessions that differ only in their user are listed once.
+		key.User = ""
 		image, ok := od.Store.Image(key.Image)
 		if ok && key.Client != "" && !listed[key] {
 			listed[key] = true
@@ -168,7 +172,8 @@ func (od *openDirectory) openSession(ctx context.Context, image *store.Image, na
 func (od *openDirectory) openSessionWith(
 	ctx context.Context, image *store.Image, name string, readOnly bool, onEnd func(),
 ) (s *export.Session, err error) {
-	// Register the session before the checks, so that no move or job can start after them.
+	// Register the session before the checks. Otherwise, a move or a job could start on the image after the checks have
+	// passed, without seeing this session.
 	key := ops.SessionKey{Image: image.ID(), ReadOnly: readOnly, Client: nbd.Client(ctx), User: nbd.User(ctx), Name: name}
 	unregister := od.res.sessions.Add(key)
 	closed := func() {

@@ -60,7 +60,8 @@ func (e *exportSnapshots) keep(_ context.Context, r api.SnapRequest) (api.Nothin
 func (e *exportSnapshots) hear(name string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if len(e.heard) < events.SnapshotsMax { // a sweep finds the others
+	// The limit bounds the map. If a name is left out, the next sweep finds its snapshot and starts its timeout.
+	if len(e.heard) < events.SnapshotsMax {
 		e.heard[name] = time.Now()
 	}
 	e.sweepLater()
@@ -117,7 +118,7 @@ func (e *exportSnapshots) sweep() {
 			}
 			return s.removal, nil
 		}
-		// A snapshot that is protected or open is refused, and the next sweep tries again.
+		// The removal fails if the snapshot is protected or open. The next sweep then tries again.
 		_, _ = e.operations.Run(e.operations.Context(), ops.Operation{Isolation: ops.Shared, Frees: true, Intend: intend})
 	}
 

@@ -37,6 +37,7 @@ func (od *openDirectory) features() host.Features {
 	return host.Features{
 		od.Ageing(host.Opened, od.backupOnlySchedules),
 		{Stage: host.Opened, Run: od.serveTrash},
+		// The argument true says that the directory is primary here, so scrubs include its local images.
 		od.res.scrubs.Lead(od.Copy, true),
 		od.parcels.Feature(),
 		{Stage: host.Recovered, Start: od.exports.start, Handlers: []rpc.Handler{api.SnapKeep.Handle(od.Dir.ID, od.exports.keep)}},
@@ -68,7 +69,8 @@ func (od *openDirectory) backupPrimary() *backup.Primary {
 	}
 }
 
-// newCopier connects a copier of clones to the other parts of the directory, which must exist.
+// newCopier returns the directory's copier of clones. The parts of od that the copier uses, such as od.operations and
+// od.filler, must have been created already.
 func (od *openDirectory) newCopier() *clones.Copier {
 	return clones.New(clones.Config{
 		Copy:          od.Copy,

@@ -37,7 +37,8 @@ func (od *openDirectory) newFiller() *fill.Filler {
 			return parcels.Fill(ctx, image, write)
 		},
 		Operate: make(queueShare, fillOperationsMax).operate,
-		Free:    make(queueShare, 1).operate,
+		// Removals have their own share, because the other operations may be waiting for the space that a removal frees.
+		Free: make(queueShare, 1).operate,
 		Find: func(ctx context.Context, image string) (*store.Image, error) {
 			if err := od.operations.AwaitSettled(ctx); err != nil {
 				return nil, err

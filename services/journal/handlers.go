@@ -23,7 +23,8 @@ func (od *openDirectory) catalog() host.Catalog {
 	c.Journal = od.journalView()
 	c.Local = od.local.content
 	c.RecallLeases = func(ctx context.Context) (func(), error) {
-		if od.servesReplaced.Load() { // no client can deliver here
+		// A replaced primary takes no writes, so clients could not deliver the writes that they have cached under a lease.
+		if od.servesReplaced.Load() {
 			return func() {}, nil
 		}
 		return od.clientServer.BeforeOperation(ctx, ops.Operation{Recalls: ops.EveryImage})
@@ -197,7 +198,8 @@ func findSnapshot(c host.Catalog, image, name string) (api.Snapshot, error) {
 
 // sourceHandlers returns the handlers through which followers copy and follow the directory.
 func (od *openDirectory) sourceHandlers(reason events.TagReason) []rpc.Handler {
-	// The whole log has been replayed by now. After a loss, the history is complete only with this opening's claim.
+	// complete reports whether this copy knows its whole history. It normally does, because the journal has been replayed.
+	// But if entries were lost, the history is complete only once this opening has logged the claim that records the loss.
 	complete := func() bool { return reason != events.TagLost || od.claimed() }
 	server := source.New(od.Copy, complete)
 	server.OnContact = od.roster.recordContact

@@ -40,7 +40,8 @@ func (s siteHindrance) current(lastSeen, now time.Time) (datedHindrance, bool) {
 	if s.told.Kind != "" && now.Sub(s.told.at) <= toldLifetime {
 		return s.told, true
 	}
-	// A finding counts only if the site has answered clearly later than its replica was last heard.
+	// s.found counts only if the site has answered clearly later than its replica was last heard. Otherwise the whole
+	// site may have fallen silent together with the replica.
 	answeredSince := s.found.at.Sub(lastSeen) > answerMargin && s.found.at.Sub(s.told.at) > answerMargin
 	recent := now.Sub(s.found.at) <= foundLifetime
 	return s.found, s.found.Kind != "" && answeredSince && recent
@@ -54,9 +55,11 @@ func (s siteHindrance) amend(r api.Replica, now time.Time) api.Replica {
 		return r
 	}
 	age := now.Sub(s.told.at)
-	if r.SilentFor > age.Seconds() { // the replica has told this after its last contact
+	// A report does not count as contact with the replica, so it can be newer than the last contact.
+	if r.SilentFor > age.Seconds() {
 		r.ToldAgo = max(age, time.Millisecond).Seconds()
 	}
+	// An expired report still counts while the replica is silent, because nothing newer is known.
 	isLastWord := age <= toldLifetime || r.SilentFor > 0
 	if old := s.told.Promotable; old != nil && r.Copying && isLastWord {
 		r.OldCopy = true
@@ -94,9 +97,9 @@ func (h *hindrances) setFound(site string, found datedHindrance) {
 	h.update(site, func(s *siteHindrance) { s.found = found })
 }
 
-// recordAnswer records what a request to the replica at a peer site has shown, just after that site's policy service
-// has answered. err is the result of the request. If the replica has answered, it runs, and any silence of it is
-// unexplained. If there was no responder, no node hosts the replica.
+// recordAnswer records what a request to the replica at a peer site has shown. err is the result of that request. The
+// site's policy service has answered just before, so the site is reachable. If the replica has answered too, it runs,
+// and nothing explains why it might not follow the journal. If there was no responder, no node hosts the replica.
 func (h *hindrances) recordAnswer(site string, err error) {
 	var kind api.HindranceKind // after any other error, the site may have fallen silent
 	switch {

@@ -101,7 +101,8 @@ func (o *historyOperations) runRecalling(
 	return out, o.operations.AwaitSettled(ctx)
 }
 
-// set configures the retention of the history. When it returns, a newly enabled history reaches back to the present.
+// set configures the retention of the history. If that switches the history on, the present moment can already be
+// restored when set returns.
 func (o *historyOperations) set(ctx context.Context, r api.PastSetRequest) (api.RetainedHistory, error) {
 	if err := o.dir.RequireRevision(events.RevisionJobs, "histories"); err != nil {
 		return api.RetainedHistory{}, err
@@ -129,7 +130,8 @@ func updatedRetention(keep events.HistoryConfigured, r api.PastSetRequest) (even
 	if r.KeepBytes != nil {
 		keep.KeepBytes = *r.KeepBytes
 	}
-	if keep.Keep == 0 && r.Keep == nil && keep.KeepBytes > 0 { // only the size limits it
+	// A request with only a size switches the history on. The longest duration leaves the size as its only limit.
+	if keep.Keep == 0 && r.Keep == nil && keep.KeepBytes > 0 {
 		keep.Keep = retentionMax
 	}
 	switch {
@@ -216,7 +218,8 @@ func (d *dirResources) buildClone(ctx context.Context, from *events.Source) erro
 	}
 	if err != nil {
 		code := fault.CodeOf(err)
-		if code == fault.Corrupt || rpc.IsNoResponder(err) { // the problem is not in this directory
+		// Damage or a missing host is a problem of the source. The code must not suggest that the clone has it.
+		if code == fault.Corrupt || rpc.IsNoResponder(err) {
 			code = fault.NotReady
 		}
 		return fault.New(code, "clone %s: %s", what, err.Error())

@@ -81,7 +81,9 @@ func (c *lagMonitor) run(ctx context.Context) error {
 		_, configured := c.res.journalConfig(c.Dir.ID)
 		moved := c.Applier.Changed()
 		signaled := c.Dir.Wakeup.Watch()
-		settled := c.settled() // tested before and after the check: neither a trim nor a reconnect is signaled
+		// Neither a trim nor a reconnect to NATS wakes this loop, and either may happen during the check. So the loop
+		// sleeps without a timer only if the monitor is settled both before and after the check.
+		settled := c.settled()
 		err := c.check(ctx)
 		if err != nil && ctx.Err() == nil {
 			c.Dir.Log.Warn("the journal's clients could not be checked", "error", err)
@@ -176,7 +178,9 @@ func (c *lagMonitor) check(ctx context.Context) error {
 		errs = errors.Join(errs, c.act(ctx, f, action, why))
 	}
 
-	if !slow && held > bound && c.limits.Bytes > 0 { // the journal only has to be trimmed
+	// The journal exceeds its limit although no follower lags too far, so a trim will shrink it. Until then, leave the
+	// stretch as it is.
+	if !slow && held > bound && c.limits.Bytes > 0 {
 		return errs
 	}
 	return errors.Join(errs, c.Journal.Stretch(ctx, stretch))
@@ -346,7 +350,8 @@ func (c *lagMonitor) trackDuplicate(ctx context.Context, f events.PositionCommit
 		}
 		c.duplicated[name] = true
 		return false
-	case !c.duplicated[name] && c.now().Sub(c.opened) < duplicateGrace: // an earlier owner saw it, and it may report again
+	// Only an earlier owner has seen the duplication. This opening is too young to conclude that it has ended.
+	case !c.duplicated[name] && c.now().Sub(c.opened) < duplicateGrace:
 		return false
 	}
 	delete(c.duplicated, name)

@@ -142,7 +142,8 @@ func (s *localImages) repair(ctx context.Context) error {
 	if !wait.Receive(ctx, s.needsRepair) {
 		return nil
 	}
-	err := s.main.operations.WithLock(ctx, s.discardMirroredData) // releasing the lock runs afterOperation, which aligns
+	// Releasing the lock runs afterOperation, which reopens and aligns the local journal. current reports its failure.
+	err := s.main.operations.WithLock(ctx, s.discardMirroredData)
 	if _, failure := s.current(); failure != nil {
 		return s.errUnserved(failure)
 	}

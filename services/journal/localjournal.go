@@ -92,12 +92,14 @@ func (d *dirResources) localSubject() string {
 	return events.LocalSubject(d.deps.Node.Site.Name, d.dir.ID)
 }
 
-// serve takes the log over, closes ready, and accepts changes until ctx ends. If it returns nil, all changes are safe.
+// serve takes the log over, closes ready, and accepts changes until ctx ends. If it returns nil, all changes are
+// durable.
 func (j *localJournal) serve(ctx context.Context, ready chan<- struct{}) error {
 	var err error
 	for range claimAttempts {
 		err = j.takeOver(ctx)
-		if !errors.Is(err, bus.ErrOvertaken) { // otherwise a former owner is still writing
+		// ErrOvertaken means that a former owner has appended since the replay, so replay and claim again.
+		if !errors.Is(err, bus.ErrOvertaken) {
 			break
 		}
 	}

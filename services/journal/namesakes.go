@@ -116,7 +116,9 @@ func (p *peerCopies) withNamesakes(r api.Replication) api.Replication {
 		if n.order != "" {
 			r.NamesakeOrder[n.site] = n.order
 		}
-		if n.sides != nil && !p.silent[peer] { // guests may have started at either site since the last comparison
+		// The summaries cannot be refreshed while the peer is silent. They are then left out, because guests may have
+		// started at either site since they were made.
+		if n.sides != nil && !p.silent[peer] {
 			r.NamesakeSides = append(r.NamesakeSides, *n.sides)
 		}
 	}

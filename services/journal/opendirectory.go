@@ -114,7 +114,9 @@ func (od *openDirectory) close() error {
 func (d *directory) open(ctx context.Context, reason events.TagReason) (_ *openDirectory, err error) {
 	od := &openDirectory{res: d.dirResources, state: d}
 	cfg := d.deps.Settings.ApplierConfig(func(m events.JournalMessage) {
-		od.syncMirror.Applied(m) // before the writer forgets it
+		// The tracker must learn the message's mark before the writer forgets it, so that a follower's confirmation of
+		// that mark can be validated at any moment without reading the journal.
+		od.syncMirror.Applied(m)
 		od.writer.Applied(m)
 	})
 	cfg.OnCommit = od.onCheckpoint
@@ -133,7 +135,8 @@ func (d *directory) open(ctx context.Context, reason events.TagReason) (_ *openD
 	od.Store.HeldFiles().OnRestore(d.unclosed.Restore)
 	od.syncMirror = syncmirror.NewTracker(syncmirror.Config{
 		Copy: od.Copy, Urgency: cfg.Urgency, AwayTimeout: d.deps.Timeouts.SiteAway, Setting: d.setting, LastSeen: od.lastSeen,
-		Unapplied: func(mark events.Mark) bool { return od.writer.Unapplied(mark) }, // the first claim creates the writer
+		// od.writer is still nil, because the first claim creates it. So the function reads the field at each call.
+		Unapplied: func(mark events.Mark) bool { return od.writer.Unapplied(mark) },
 	})
 	od.end = sync.OnceFunc(od.End)
 	od.front = newFrontLog(od)
@@ -257,7 +260,8 @@ func (d *directory) runOpened(ctx context.Context, od *openDirectory, reason eve
 	return od.Applier.RunWhile(ctx, func(running context.Context) error {
 		err := d.serve(running, od, reason)
 		od.end()
-		closing := ctx.Err() != nil // read once: Closing must not come without Stopping
+		// ctx may end at any moment. It is read only once, so that the state Closing is never entered without Stopping.
+		closing := ctx.Err() != nil
 		if closing {
 			d.enterStopping()
 		}
@@ -326,7 +330,9 @@ func (d *directory) serve(ctx context.Context, od *openDirectory, reason events.
 		if err := serveFollowers(); err != nil {
 			return err
 		}
-		if mustAsk { // only now, because the peer may be starting too, and waiting for this history
+		// Wait for the peers to say whether one of them has replaced this primary. This comes after serveFollowers,
+		// because a peer that is starting too may itself be waiting for this site's history.
+		if mustAsk {
 			onHistory := func(peer events.PeerAdded, theirs lineage.History) { od.yieldIfReplaced(inner, peer, theirs) }
 			d.startQuery.await(inner, d.dir.Name, onHistory)
 		}
@@ -365,7 +371,9 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 		}
 		return d.serveReplaced(inner, od)
 	}
-	served := serve() // outside the group, which saves each idle directory a goroutine
+	// serve runs in this goroutine, which saves each idle directory one. Its result is then passed to the group, so
+	// that an error stops the other parts.
+	served := serve()
 	group.Go(func() error { return served })
 	return group.Wait()
 }
@@ -520,6 +528,7 @@ func (od *openDirectory) timeouts() *Timeouts { return &od.res.deps.Timeouts }
 // onCheckpoint publishes the commit position after a checkpoint of the store. The request has a timeout, so that NATS
 // servers without a quorum do not delay the next checkpoint.
 func (od *openDirectory) onCheckpoint(ctx context.Context, mark events.Mark) error {
+	// The service has stopped waiting for this opening to end. The node's next seat is now responsible for the copy.
 	if od.res.dir.Abandoned() {
 		return nil
 	}

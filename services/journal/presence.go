@@ -162,7 +162,8 @@ func (d *dirResources) unconfirmedBy() (sites []string) {
 			sites = append(sites, peer.Site)
 		}
 	}
-	// An answer that names a successor must not end the wait: the gateway may not have reached that site yet.
+	// A peer that has answered is not in sites. But if an answer has named a successor, the guests must go on waiting,
+	// because their gateway may not have reached the successor's site yet.
 	if s := d.successor(); s != nil {
 		return []string{s.Site}
 	}

@@ -124,6 +124,8 @@ func (od *openDirectory) loadReplacement(reason events.TagReason) (mustAsk bool)
 		od.atSiteStart = mirrored
 		mustAsk = mirrored
 	default: // guests may have written under an earlier owner, and still be running
+		// The primary can give way only if nothing was written since the site's start. Writes to local images go to
+		// another store, so LastWritten does not show them.
 		start, found := startOf(od.Store.Tags())
 		armed = found && !od.Store.HasLocal() && od.Store.LastWritten() < start
 		mustAsk = armed && mirrored && last.Node == d.deps.Node.Name
@@ -131,6 +133,7 @@ func (od *openDirectory) loadReplacement(reason events.TagReason) (mustAsk bool)
 
 	r.update(func() {
 		r.replaced = events.ClaimNote{}
+		// A known replacement arms the latch too, because replace below can close only an armed latch.
 		r.latch.Reset(armed || known.ReplacedBy != "")
 	})
 	if known.ReplacedBy != "" {
@@ -168,9 +171,11 @@ func (od *openDirectory) yieldIfReplaced(ctx context.Context, peer events.PeerAd
 		return
 	}
 
-	promoted, _ := d.followers.Peers.Find(peer.Pool, promotion.Site) // the peer may only follow that site
+	// The promoted site need not be this peer, which may just be a replica of it.
+	promoted, _ := d.followers.Peers.Find(peer.Pool, promotion.Site)
 	note := events.ClaimNote{ReplacedBy: cmp.Or(promoted.Site, peer.Site), Promotion: promotion.Tag, PromotedAt: promotion.Mark.Time}
-	if at, exact := host.LastWrite(ctx, od.Store, od.Journal); exact { // the journal may be trimmed before the fail-back
+	// The note keeps the time of the last write here, because the journal may be trimmed before a fail-back asks for it.
+	if at, exact := host.LastWrite(ctx, od.Store, od.Journal); exact {
 		note.LastWrite = at
 	}
 	r.replace(d.dir.Name, note)
@@ -182,7 +187,7 @@ func (od *openDirectory) yieldIfReplaced(ctx context.Context, peer events.PeerAd
 func (d *directory) serveReplaced(ctx context.Context, od *openDirectory) error {
 	note, _ := d.replacement.notes()
 	if od.claim.Load().Note() != note {
-		// This claim commits the state. It is no entry, so it never makes a resync necessary.
+		// The claim stores the note in the journal. It changes no data, so it never makes a resync necessary.
 		if err := od.writer.ClaimNext(events.TagOpened, 0); err != nil {
 			d.dir.Log.Warn("after a restart, the peers must be asked again whether this primary is replaced", "error", err)
 		}
@@ -190,7 +195,8 @@ func (d *directory) serveReplaced(ctx context.Context, od *openDirectory) error 
 	d.dir.Log.Warn("another site has replaced this primary, which takes no writes until a fail-back", "site", note.ReplacedBy)
 
 	od.clientServer.AbandonRecovery()
-	if j, _ := od.local.current(); j != nil { // it ends with the parts that write
+	// The journal of the local images stops together with the opening's parts that write. Wait for that, and reopen it.
+	if j, _ := od.local.current(); j != nil {
 		wait.Receive(ctx, j.Ended())
 	}
 	od.local.begin(ctx)
@@ -247,8 +253,9 @@ func (r *replacement) overrule(context.Context, api.Nothing) (api.Nothing, error
 	return api.Nothing{}, nil
 }
 
-// openAndServe runs an opening until ctx ends or it fails. If an operator overrules a replacement, it continues with
-// another one, as a forced promotion. Unlike a demotion and a promotion, that never lets the copy follow the other site.
+// openAndServe runs an opening until ctx ends or the opening fails. If another site has replaced this primary and an
+// operator overrules that, openAndServe starts a new opening, as a forced promotion. A demotion followed by a promotion
+// would let the copy follow the other site in between, and this does not.
 func (d *directory) openAndServe(ctx context.Context, reason events.TagReason) error {
 	for {
 		opening, reopen := context.WithCancel(ctx)
@@ -279,7 +286,7 @@ func (d *directory) replacementWith(ctx context.Context, at host.RemoteCopy, b h
 		return nil, nil
 	}
 	last := b.Theirs.Tags[len(b.Theirs.Tags)-1]
-	if last.Site != at.Peer.Peer { // it has only followed the replaced primary
+	if last.Site != at.Peer.Peer { // the peer is not the replaced primary, but only one of its replicas
 		return nil, nil
 	}
 	if last.Note().ReplacedBy == "" {

@@ -132,7 +132,8 @@ func (od *openDirectory) resumeSessions() {
 		if b.session.WriteRight() != nil {
 			finish()
 		} else {
-			// A session without the right has logged nothing. Its first write may wait for a gateway that is not admitted yet.
+			// A session without the right to write has logged nothing, so it may finish in the background. It must, because
+			// its first write may wait for a gateway, and gateways are admitted only after this function returns.
 			go finish()
 		}
 	}
@@ -285,7 +286,9 @@ func requestAt(e *list.Element) *request {
 	return q
 }
 
-// answer completes a request. If a submission of it is still running, send calls done later. The caller holds r.mu.
+// answer takes a request off the unanswered list, and calls q.done with err. q.done releases the request's buffer. So
+// if a call of q.submit is still running, and may read that buffer, [resumable.send] calls q.done after it. The caller
+// holds r.mu.
 func (r *resumable) answer(q *request, err error) {
 	r.unanswered.Remove(q.place)
 	q.place = nil
@@ -408,7 +411,8 @@ func (r *resumable) Write(ctx context.Context, p []byte, off uint64, fua bool, d
 	r.WriteBorrowed(ctx, bytes.Clone(p), off, fua, done)
 }
 
-// WriteBorrowed implements [nbd.Borrower].
+// WriteBorrowed implements [nbd.Borrower]. If the write is sent again although the journal has it already (logged),
+// only a flush is repeated, because a newer write may have overwritten the range.
 func (r *resumable) WriteBorrowed(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
 	r.submit(done, func(d nbd.Device, logged bool, done func(error)) {
 		if logged {
@@ -419,7 +423,8 @@ func (r *resumable) WriteBorrowed(ctx context.Context, p []byte, off uint64, fua
 	})
 }
 
-// Zero implements [nbd.Device].
+// Zero implements [nbd.Device]. If the request is sent again although the journal has it already (logged), only a flush
+// is repeated, because a newer write may have overwritten the range.
 func (r *resumable) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
 	r.submit(done, func(d nbd.Device, logged bool, done func(error)) {
 		if logged {
@@ -454,7 +459,8 @@ func (r *resumable) Bitmaps(ctx context.Context) []nbd.Bitmap {
 	first := r.binding()
 	bitmaps := first.Bitmaps(ctx)
 	for i, bitmap := range bitmaps {
-		base := snapshotID(first.image, bitmap.Name) // another snapshot may take its name
+		// A bitmap is named after its snapshot. Remember the snapshot's ID, because the name may pass to another snapshot.
+		base := snapshotID(first.image, bitmap.Name)
 		bitmaps[i].Extents = func(ctx context.Context, off, length uint64, most int) (extents []nbd.Extent, err error) {
 			err = r.read(ctx, func(b *binding) (err error) {
 				current := bitmap
@@ -493,7 +499,7 @@ func (r *resumable) Close(ctx context.Context) error {
 	select {
 	case <-r.ended:
 		return r.binding().Close(ctx)
-	case <-b.replaced: // the new opening has registered the session
+	case <-b.replaced: // the session was resumed, so start again with its new binding
 		return r.Close(ctx)
 	}
 }

@@ -190,7 +190,8 @@ func (d *dirResources) replayPart(ctx context.Context, c offlineCopy, part journ
 		}
 		return nil
 	})
-	if err == nil && endedBy != nil && !applier.IsJournalError(endedBy) { // a transient read error is no loss
+	// Only a fault of the journal itself may count as its end. Any other error may be transient, and is returned.
+	if err == nil && endedBy != nil && !applier.IsJournalError(endedBy) {
 		err = endedBy
 	}
 
@@ -217,6 +218,8 @@ func (d *dirResources) describeLoss(ctx context.Context, c offlineCopy) (api.Jou
 	}
 
 	lost := d.describeContents(state)
+	// Writes are lost if the journal reaches or once reached beyond the copy. They are also lost if the front log, a local
+	// file from which writes are acknowledged early, had entries that the journal may lack.
 	lost.Lost = state.Last > sequence || until > mark.Position || frontLost(d.checkFrontSettled(c))
 	if lost.Lost {
 		lost.After = mark.Position
@@ -307,11 +310,13 @@ func (d *dirResources) disconnectAll(ctx context.Context) error {
 	return err
 }
 
-// openBeforeRestore handles an opening that has failed with the error why, because the journal contains a restore to a
-// restore point that this copy lacks. Only a forced promotion recovers from that, and for any other reason an error is
-// returned. The forced promotion treats the entries from the restore on as never received: it gives up the journal,
-// saves it to a file if there is space, and opens the directory again. That opening finds the restore job unfinished.
-// The job fails, and is then undone.
+// openBeforeRestore handles an opening that has failed because the journal contains a restore to a restore point that
+// this copy lacks. why is the error of that opening, and reason says why the directory is being opened. Unless the
+// reason is a forced promotion, openBeforeRestore returns an error.
+//
+// A forced promotion treats the entries from the restore on as never received. It gives up the journal, saves it to a
+// file if there is space, and opens the directory again. That opening finds the restore job unfinished. The job fails,
+// and is then undone.
 func (d *directory) openBeforeRestore(ctx context.Context, reason events.TagReason, why error) error {
 	if reason == events.TagPromoted {
 		return fault.New(fault.Busy, "the copy of %s here could not follow a restore (%s): wait until its resync has ended, "+
@@ -325,6 +330,7 @@ func (d *directory) openBeforeRestore(ctx context.Context, reason events.TagReas
 
 // openWithoutJournal gives the journal up, saves it if there is space, and opens the directory.
 func (d *directory) openWithoutJournal(ctx context.Context, reason events.TagReason) error {
+	// First try to save the journal. If there is no space for that, discard it.
 	_, err := d.giveUpJournal(ctx, false)
 	if fault.CodeOf(err) == fault.NoSpace {
 		_, err = d.giveUpJournal(ctx, true)
@@ -335,8 +341,9 @@ func (d *directory) openWithoutJournal(ctx context.Context, reason events.TagRea
 	return d.openAndServe(ctx, reason)
 }
 
-// pendingRescue returns the rescue that the acquire requested, or the zero value once the directory has been ready: the
-// operator has agreed to no later loss.
+// pendingRescue returns what policy has asked of the first opening after `cluster rescue`, such as giving up a journal
+// that does not continue the copy. Once an opening has become ready, it returns the zero value, because the operator
+// has agreed only to the losses of the rescue, and not to later ones.
 func (d *directory) pendingRescue() rescue {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -25,8 +25,8 @@ func (od *openDirectory) newScheduler() *scheduler.Scheduler {
 	})
 }
 
-// replaced implements [scheduler.Config].Replaced. The result may is true if another site may have been promoted in
-// this primary's place, and the result is says that another site is known to be primary. Callers then hold back
+// replaced implements [scheduler.Config].Replaced. Its first result is true if another site may have been promoted in
+// this primary's place. Its second result is true if another site is known to be primary. Callers then hold back
 // automatic changes, because a new entry would make a resync necessary at the fail-back. Both results are false once
 // this opening has logged an entry, or if the opening is a promotion. For such a primary, scheduled snapshots matter
 // more than avoiding that resync.
@@ -73,7 +73,8 @@ func (od *openDirectory) backupOnlySchedules() map[string]events.TreeScheduleSet
 	return c.trees.BackupOnly(od.Dir.Name, events.Master)
 }
 
-// wakeSchedulers makes the directories look at the schedules of their trees. One that is not ready does so when it is.
+// wakeSchedulers makes each directory reread the schedules of the trees that contain it. A directory that is not ready
+// yet reads them when it becomes ready.
 func (s *Service) wakeSchedulers() {
 	for _, d := range s.directories.All() {
 		d.backups.Wake()

@@ -176,7 +176,8 @@ func (s *Service) Run(ctx context.Context) error {
 
 	s.presence.load(time.Now())
 	group.Go(func() error {
-		if wait.Receive(inner, s.started) { // a node that cannot serve is still away
+		// Record the node as present only once the service is ready. Until then, the time counts as an absence.
+		if wait.Receive(inner, s.started) {
 			s.presence.run(inner, s.deps.Log)
 		}
 		return nil
@@ -210,7 +211,8 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 	if err == nil {
 		return od.claim.Load().Mark, nil
 	}
-	if !resettable(err) || r.Promote != "" { // otherwise it stays, so that an operator can reset the journal
+	// Stop the directory, unless it must keep running so that an operator can reset its journal.
+	if !resettable(err) || r.Promote != "" {
 		_ = s.stopOrHandOver(d) // the error of the opening is more useful
 	}
 	return events.Mark{}, d.wrap(err)

@@ -80,7 +80,8 @@ func (d *directory) shortageReported() bool {
 
 // run checks the journal's size until ctx ends. It begins with what an earlier owner has published.
 func (m *spaceMonitor) run(ctx context.Context) error {
-	// Delay the first queries, because a take-over of many directories loads the log enough.
+	// With several masters, this opening may be a take-over, perhaps of many directories at once. That loads NATS enough,
+	// so the first queries are delayed.
 	if m.copies.severalMasters() && !wait.Sleep(ctx, spaceCheckInterval) {
 		return nil
 	}
@@ -165,8 +166,8 @@ func (r commitRequest) isDue(last commitRequest, held, limit uint64) bool {
 	return held >= limit/2 && r.at.Sub(last.at) >= commitRequestInterval
 }
 
-// takeCommitRequest reports whether a head should ask followers to commit, and if so records that. Only amendHead calls
-// it.
+// takeCommitRequest reports whether the head that is about to be published should ask the followers to commit, so that
+// the journal can be trimmed. If so, it records that head as the latest request. Only amendHead calls it.
 func (od *openDirectory) takeCommitRequest(head *events.HeadAdvanced, now time.Time) bool {
 	request := commitRequest{at: now, logged: head.Logged.Bytes}
 	held, limit := od.Journal.Size()

@@ -117,9 +117,9 @@ func (w *splitBrainWatch) surveys(ctx context.Context) []survey {
 	return all
 }
 
-// updateCurrent returns those of the directories about which the peer must be queried. No query is needed in the common
-// case that the peer's copy follows this primary and is up to date. Such a copy is not primary, has the same history,
-// and has no full disk, and updateCurrent records these facts.
+// updateCurrent returns the directories about which the peer must be queried. It leaves out each directory whose copy
+// at the peer follows this primary and is up to date, which is the common case. Such a copy is not primary, has the
+// same history, and has no full disk. updateCurrent records these facts in the directory's peerCopies without a query.
 func (w *splitBrainWatch) updateCurrent(ctx context.Context, directories []*directory, peer events.PeerAdded) []*directory {
 	var toQuery []*directory
 	for _, d := range directories {
@@ -254,7 +254,7 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 		return err
 	}
 	theirs, fullDisk, err := at.HistoryAndDisk(ctx, host.HistoryOf(od.Store))
-	if err != nil { // a failed copy reports only its status
+	if err != nil { // a copy that has failed cannot send its history, but may still answer a request for its status
 		status, statusErr := api.DirectoryStatus.Call(ctx, api.ToHost(at.Conn, at.Directory), api.Nothing{})
 		if statusErr == nil {
 			d.peerCopies.setFullDisk(at.Peer.Peer, status.FullDisk)
@@ -267,7 +267,8 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 	d.peerCopies.setFullDisk(at.Peer.Peer, fullDisk)
 	od.yieldIfReplaced(ctx, at.Peer, theirs)
 
-	// A guest may run at both primaries, on hosts that each report to one site only.
+	// The guest may run at both primaries, and each hypervisor reports to its own site only. So pass on what the peer
+	// knows of the guest, which lets this site notice that it runs twice.
 	if _, hasGuest := od.Store.Lookup(api.GuestImage); hasGuest && primary {
 		if status, err := api.DirectoryStatus.Call(ctx, api.ToHost(at.Conn, at.Directory), api.Nothing{}); err == nil {
 			d.dir.Guests.Relay(status.Guest, time.Now())
@@ -397,7 +398,7 @@ func (p *peerCopies) setDifference(ctx context.Context, peer events.PeerAdded, s
 	p.replacements[peer.Peer] = replaced
 	p.mu.Unlock()
 	if was != split {
-		p.dir.Wakeup.Notify() // heads name the successor
+		p.dir.Wakeup.Notify() // a split brain can change the successor, which the published heads name
 	}
 	switch {
 	case was == nil && split != nil:
@@ -510,7 +511,7 @@ func (p *peerCopies) withNewestPrimary(by string) (newest *api.Replacement) {
 	return newest
 }
 
-// hasPrimary reports whether another site is known to be primary too. A replica that has diverged is not.
+// hasPrimary reports whether another site is known to be primary too. A split brain with a mere replica does not count.
 func (p *peerCopies) hasPrimary() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -56,10 +56,9 @@ type copyAnswer struct {
 	history lineage.History // zero unless it has a promotion that replaces a primary
 }
 
-// await waits for the peers' answers to the question, asked once after the service's start, whether they have taken
-// over the named directory. It calls found with each peer's history that contains a promotion which replaces a primary.
-// It returns when all peers have answered or failed, or when the query's timeout has passed. The first call starts the
-// query.
+// await waits until the peers have said whether they have taken over the named directory. The peers are asked only once
+// after the service's start, by the first call. await calls found with each peer's history that contains a promotion
+// which replaces a primary. It returns when all peers have answered or failed, or when the query's timeout has passed.
 func (q *startQuery) await(ctx context.Context, name events.DirectoryName, found func(events.PeerAdded, lineage.History)) {
 	q.once.Do(q.start)
 	arrives := func(c <-chan struct{}) bool {
@@ -116,8 +115,9 @@ func (q *startQuery) wasOffline() bool { return q.offline.Load() || q.unresolved
 // dialOnceOnline repeats dial while the machine lacks a network, as during its boot, until ctx ends. Any other error,
 // such as a peer's refusal, is returned at once.
 func (q *startQuery) dialOnceOnline(ctx context.Context, dial func(*net.Dialer) (*nats.Conn, error)) (*nats.Conn, error) {
-	// The peer counts as unresolved until its name has been looked up, because the error of a lookup that hangs would
-	// come too late. The dialer calls Control once it has an address.
+	// A name lookup that hangs also means that the machine is offline, but its error would come too late for wasOffline.
+	// So the peer counts as unresolved until the lookup ends, and stays so if ctx has ended by then. The dialer calls
+	// Control once it has an address.
 	q.unresolved.Add(1)
 	resolved := sync.OnceFunc(func() {
 		if ctx.Err() == nil {

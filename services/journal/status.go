@@ -69,10 +69,11 @@ func (d *directory) localStatus() api.Status {
 	}
 	od.describe(&s, &d.health)
 
-	// A full journal and then a lost quorum override the state.
+	// A full journal overrides the state, and a lost quorum overrides both.
 	frozen := od.Journal.Frozen()
 	if full == nil && !errors.Is(frozen, bus.ErrNoQuorum) {
-		full = cmp.Or(frozen, d.dir.Service.Space.Check(diskspace.Data)) // no write has run into it yet
+		// No write has failed for lack of space yet, but the journal or the disk may be full already.
+		full = cmp.Or(frozen, d.dir.Service.Space.Check(diskspace.Data))
 	}
 	if full != nil {
 		s.State = "full"
@@ -94,7 +95,8 @@ func (od *openDirectory) describe(s *api.Status, h *health) {
 	s.Jobs = append(od.jobs.API().Open(), s.Jobs...)
 	followers := od.journalFollowers()
 	s.Followers = od.describeFollowers(followers, s.Position)
-	host.AddConflicts(s, host.RefusedWrites(od.Store)) // replicas have them too, but cannot remove them
+	// Replicas have these conflict images too, but cannot remove them. So it is the primary that reports them.
+	host.AddConflicts(s, host.RefusedWrites(od.Store))
 	s.Replication = od.replication(followers, s.Position)
 	s.Synchronous = od.syncMirror.Describe()
 	s.ClientsStatus = od.clientServer.Status()
@@ -242,7 +244,8 @@ type metrics struct {
 // written counts what was logged in an owned directory. Unlike a mark, it does not decrease when history is given up.
 type written struct{ entries, bytes, seenEntries, seenBytes uint64 }
 
-// next adds the growth of the history up to mark.
+// next returns the counters, increased by what the history has grown since the previous call. mark is the history's
+// present end. If the history has shrunk, the counters stay as they are.
 func (w written) next(mark events.Mark) written {
 	if mark.Entries > w.seenEntries {
 		w.entries += mark.Entries - w.seenEntries
@@ -377,7 +380,9 @@ func (v replicaStats) classify(f events.PositionCommitted, head events.Mark, now
 		r.State = api.ReplicaDisconnected
 	case r.SilentFor > 0:
 		r.State = api.ReplicaSilent
-	case r.NeverSeen: // otherwise a restart would report a dead replica as recovered
+	case r.NeverSeen:
+		// A restart of the primary forgets how long a replica has been silent. Without this state, a dead replica would
+		// then seem to have recovered.
 		r.State = api.ReplicaAwaited
 	case f.Copying:
 		r.State = api.ReplicaSyncing
@@ -436,7 +441,8 @@ func (r *roster) recordContact(follower string) {
 	if r.of == nil {
 		r.of = map[string]replicaStats{}
 	}
-	r.of[follower] = r.of[follower].seenAt(time.Now()) // the next check drops unknown names
+	// The name need not be that of a registered follower. If it is not, the lag monitor's next check drops it.
+	r.of[follower] = r.of[follower].seenAt(time.Now())
 }
 
 // replace installs the result of a check of all followers, and preserves the contacts recorded meanwhile.
@@ -511,7 +517,8 @@ func (od *openDirectory) replication(followers []events.PositionCommitted, head 
 		replica.Site = peer.Site
 		replica.SameSite = peer.SameSite
 		if replica.SilentFor != 0 && od.res.peerCopies.lacksCopy(f.Site, stats.lastSeen) {
-			continue // it was removed there, and could not unregister
+			// The site has since replied that it has no copy. So the replica was removed there, and could not unregister.
+			continue
 		}
 		all = append(all, od.res.peerCopies.hindrances.of(f.Site).amend(replica, now))
 		lastSeen[f.Site] = stats.seenAt(lastSeen[f.Site]).lastSeen

@@ -7,8 +7,9 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// successor returns the site that was promoted over this primary, or nil. Heads tell it to the replicas, which need not
-// be peers of that site.
+// successor returns the site that was promoted over this primary, or that has removed the directory and created it
+// again. It returns nil if there is none. The heads that this primary publishes name that site, because the replicas
+// need not be its peers.
 func (d *dirResources) successor() *events.Successor {
 	if note, _ := d.replacement.notes(); note.ReplacedBy != "" {
 		return note.Successor()

@@ -62,7 +62,9 @@ func (r *restorer) host(id events.DirectoryID) api.Target {
 	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
 		ctx, cancel := context.WithTimeout(ctx, r.timeout)
 		defer cancel()
-		token := events.Token(string(id)) // a wildcard would reach every directory
+		// The ID comes from a request, and becomes part of a subject. Unescaped, a wildcard in it would reach every
+		// directory.
+		token := events.Token(string(id))
 		return api.ToHost(r.bus.Conn(), events.DirectoryID(token)).Send(ctx, call)
 	})
 }

@@ -82,7 +82,8 @@ func (l *Leases) RecordHeartbeat(s *State, h *events.Heartbeat, now time.Time) {
 	if h.Lease.Alone { // no other server runs, so the holder extends its lease without storing renewals
 		t.graceStart = now
 	}
-	renewalStored := t.reported.Stored != 0 && h.Lease.Stored > t.reported.Stored // the first report shows no progress
+	// The first report does not count as a new renewal, because there is no earlier report to compare it with.
+	renewalStored := t.reported.Stored != 0 && h.Lease.Stored > t.reported.Stored
 	if renewalStored {
 		t.renewed = now
 		l.recordRenewal(now)
@@ -169,6 +170,8 @@ func (l *Leases) isRevocable(t *leaseStatus, now time.Time) bool {
 	inGrace := now.Sub(t.graceStart) < term
 	renewedRecently := now.Sub(t.renewed) < term
 	wasPaused := now.Sub(l.last) > overdueTimeout // this process may have missed heartbeats
+	// reportedRecord means that a heartbeat has already reported the attempt that stored the lease's record. So that
+	// renewal began before the holder's last heartbeat.
 	reportedRecord := t.record.Incarnation == t.incarnation && t.record.Attempt <= t.reported.Attempt
 	switch {
 	case inGrace || renewedRecently || wasPaused:

@@ -56,7 +56,8 @@ func (d *EventDeriver) Derive(stream string, seq uint64, fact events.Fact) (all 
 	return all
 }
 
-// Next applies one fact and returns its events, in a fixed order and without their causes.
+// Next applies one fact and returns its events, in a fixed order. It leaves their field Cause empty, which
+// [EventDeriver.Derive] fills in.
 func (d *EventDeriver) Next(fact events.Fact) []events.LifecycleNoted {
 	switch f := fact.(type) {
 	case *events.InstanceAdded:
@@ -68,7 +69,9 @@ func (d *EventDeriver) Next(fact events.Fact) []events.LifecycleNoted {
 		}
 		return one(instanceEvent(what, f.Node, f.Service, "incarnation "+f.Incarnation, f.At))
 	case *events.StreamSnapshotBegun:
-		d.rejected = rejections{} // as in a notifier that starts at the snapshot
+		// A notifier that starts at this snapshot knows no earlier rejections. Forget them here too, so that both derive
+		// the same events.
+		d.rejected = rejections{}
 		return one(events.LifecycleNoted{Node: f.Node, What: events.CompactionBegan, With: f.Stream, At: f.At})
 	case *events.AcquireRequested:
 		d.requests[f.Operation] = f
@@ -128,7 +131,7 @@ func (d *EventDeriver) onDirectoryFact(fact events.Fact) []events.LifecycleNoted
 // drillEvent returns the event for the beginning or the result of a drill.
 func drillEvent(f *events.DrillRecorded) events.LifecycleNoted {
 	event := events.LifecycleNoted{What: events.DrillBegan, With: f.Plan, At: f.At}
-	if f.Deadline == 0 && f.Last != nil {
+	if f.Deadline == 0 && f.Last != nil { // Deadline is set only while a drill runs
 		event.What = events.DrillFailed
 		event.Detail = overview.DrillOutcome(*f.Last)
 		if f.Last.Passed {
@@ -138,7 +141,8 @@ func drillEvent(f *events.DrillRecorded) events.LifecycleNoted {
 	return event
 }
 
-// onQuorumChanged returns one event when a quorum is lost, however the reason changes, and one when it returns.
+// onQuorumChanged returns one event when a directory loses its quorum, and one when the quorum returns. A new reason
+// for a quorum that is already lost has no event.
 func (d *EventDeriver) onQuorumChanged(f *events.QuorumChanged) []events.LifecycleNoted {
 	lost := f.Outcome != events.OutcomeAgreed
 	if lost == d.quorumless[f.Directory] {

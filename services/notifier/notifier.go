@@ -107,7 +107,7 @@ func New(d Deps) *Service {
 	s.monitor = monitor.New(monitor.Deps{
 		Bus: d.Bus, Node: d.Node, Log: s.log, Metrics: d.Metrics, Timeouts: s.timeouts.Monitor, Assessed: s.messages.Observe,
 		Survey: func(ctx context.Context) (overview.Survey, error) {
-			survey, err := overview.FetchSurvey(ctx, d.Bus.Conn(), false)
+			survey, err := overview.FetchSurvey(ctx, d.Bus.Conn(), false) // false: healthy directories may be left out
 			if err == nil && ctx.Err() == nil && d.Assessed != nil {
 				d.Assessed(survey)
 			}

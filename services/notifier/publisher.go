@@ -106,7 +106,7 @@ func (p *eventPublisher) loadProgress(ctx context.Context) (from uint64, err err
 	for _, stream := range EventSources() {
 		f := derived[stream] // without saved progress, all of LIFECYCLE is read
 		p.published[stream] = f.Cause
-		from = min(from, f.Note)
+		from = min(from, f.Note) // Note is the sequence in LIFECYCLE up to which the saved progress reaches
 	}
 	p.refreshed = from
 	return max(from, lifecycle.First), nil
@@ -185,7 +185,9 @@ const refreshAfter = 1000
 func (p *eventPublisher) onPublished(seq uint64, fact events.Fact) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if seq > p.refreshed+refreshAfter { // the append was conditional, so all events before it are folded
+	// The append succeeded only because this publisher had read all earlier events. So p.published is complete up to seq
+	// for every source stream.
+	if seq > p.refreshed+refreshAfter {
 		for _, stream := range EventSources() {
 			cause := p.published[stream]
 			cause.Stream = stream

@@ -200,7 +200,8 @@ func (c *controller) plan(st *state.State, ids []events.DirectoryID, fenced map[
 	return batches, nil
 }
 
-// requeueUnpublished schedules the directories whose facts were not stored because of err.
+// requeueUnpublished schedules a new decision for the directories whose facts were not stored because of err. If
+// another writer was first ([bus.ErrOvertaken]), the decision is due at once. After any other error it is delayed.
 func (c *controller) requeueUnpublished(ids []events.DirectoryID, err error) {
 	switch {
 	case errors.Is(err, bus.ErrOvertaken):

@@ -58,7 +58,7 @@ func (w *endWatcher) run(ctx context.Context) {
 				w.log.Warn("the replica of a removed directory is not ended or renamed yet; retrying", "pool", pool, "error", err)
 			}
 		}
-		wait.Sleep(ctx, endPollMin) // many hosts report at once
+		wait.Sleep(ctx, endPollMin) // many hosts may report at once, and one further check should serve them all
 	}
 }
 
@@ -89,7 +89,7 @@ func (w *endWatcher) askPeers(ctx context.Context, orphans []state.Orphan, listi
 		if l.Err != nil || len(unknown) == 0 {
 			continue
 		}
-		removed, _ := w.remote.RemovedAt(ctx, l.Peer, unknown...) // the next check asks again
+		removed, _ := w.remote.RemovedAt(ctx, l.Peer, unknown...) // after an error, the next check asks again
 		for i, o := range orphans {
 			orphans[i].End = cmp.Or(o.End, remote.EndIn(removed, o.Offer.Name, o.History))
 		}
@@ -103,14 +103,15 @@ func (w *endWatcher) askPeers(ctx context.Context, orphans []state.Orphan, listi
 func (w *endWatcher) settle(ctx context.Context, o state.Orphan, listings []*state.Listing) error {
 	primaries := o.Primaries()
 	for _, c := range primaries {
-		if tags, err := w.remote.ClaimsOf(ctx, c); err == nil { // the next check asks again
+		if tags, err := w.remote.ClaimsOf(ctx, c); err == nil { // after an error, the next check asks again
 			o.Claims = append(o.Claims, tags)
 		}
 	}
 	needsStatus := !o.End.Kept || len(primaries) > 0
 	isHosted := func(st *state.State) bool { return st.Directories[o.ID] != nil && st.OwnerIsSettled(o.ID) }
 	if needsStatus && statelog.Get(w.stateLog, isHosted) {
-		o.Host, _ = w.remote.HostStatus(ctx, w.bus.Conn(), o.ID, 0) // a copy that is not open does not count as empty
+		// This makes a single attempt. If it fails, the copy does not count as empty, so the replica is not removed.
+		o.Host, _ = w.remote.HostStatus(ctx, w.bus.Conn(), o.ID, 0)
 	}
 
 	for {

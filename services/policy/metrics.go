@@ -65,7 +65,9 @@ func (c stateCollector) Describe(out chan<- *prometheus.Desc) {
 // Collect implements [prometheus.Collector].
 func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	counts := c.count()
-	if c.quorumLost() { // the state is frozen, and no directory is written whatever its masters agreed on last
+	// Without a quorum, the state is no longer updated, so its outcomes are stale. No directory can be written then, so
+	// all of them count as having no quorum.
+	if c.quorumLost() {
 		all := 0
 		for outcome, n := range counts.Outcomes {
 			all += n

@@ -69,7 +69,8 @@ func (s *sweeper) sweep(ctx context.Context) error {
 	}
 
 	for ids := range slices.Chunk(slices.Sorted(maps.Keys(gone)), sweptMax) {
-		// The announcement comes first, so that no purge takes the stream's last message: that would look like damage.
+		// A stream whose last message is missing would look damaged. So publish an announcement first, and purge only
+		// messages before it.
 		announced, err := s.bus.Publish(ctx, events.StreamPositions, &events.PositionsSwept{Directories: ids})
 		if err != nil {
 			return err

@@ -177,7 +177,8 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 	}
 
 	offers := state.OffersOf(pool, listings)
-	if err := t.ends.check(ctx, pool, listings, offers); err != nil && ctx.Err() == nil { // first, because it frees names
+	// Handle the removed directories first, because that may free names for the new replicas below.
+	if err := t.ends.check(ctx, pool, listings, offers); err != nil && ctx.Err() == nil {
 		r.problems[poolKey] = err.Error()
 	}
 

@@ -56,8 +56,8 @@ func (s *Service) discard(ctx context.Context, id events.DirectoryID, name event
 	return nil
 }
 
-// checkDiscard returns why discard would refuse to delete a copy now, or nil. It opens the copy, so a concurrent
-// acquire finds it in use and retries.
+// checkDiscard returns why discard would refuse to delete a copy now, or nil. It opens the copy for a moment. If the
+// node tries to host the directory just then, that attempt finds the copy in use and is retried.
 func (s *Service) checkDiscard(ctx context.Context, r api.OldCopyRequest) error {
 	localHistory, err := s.historyIfDiscardable(r.ID)
 	if errors.Is(err, store.ErrNotFound) {

@@ -83,7 +83,8 @@ func (s *Service) releaseStandby(ctx context.Context, r *events.ReleaseRequested
 	position := dir.Position(events.Slave, events.Mark{})
 	position.State = events.ClientRemoved
 	err := errors.Join(dir.Report(ctx, host.Health{Condition: events.CopyAbsent}), dir.Token.Announce(ctx, position))
-	if errors.Is(err, applier.ErrFenced) { // even from a fenced node: the journal must not wait for deleted files
+	// If this node is fenced, publish the removal past the fence. The journal must not wait for a copy that is deleted.
+	if errors.Is(err, applier.ErrFenced) {
 		_, err = s.deps.Bus.Publish(ctx, events.StreamPositions, &position)
 	}
 	if err != nil {
@@ -126,7 +127,8 @@ func (s *Service) servedCopy(id events.DirectoryID) (*host.Copy, error) {
 	return own.Copy, nil
 }
 
-// softLogs describes the node's soft logs. It adds the directory's name if the node has a standby of it.
+// softLogs describes the node's soft logs, which hold the writes that its soft masters have accepted. It adds the
+// directory's name if the node has a standby of it.
 func (s *Service) softLogs() []api.SoftLog {
 	all := s.soft.Logs()
 	for i := range all {

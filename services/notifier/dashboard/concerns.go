@@ -149,8 +149,8 @@ func (s *State) concernsAbout(r *row) []concern {
 	return lists.Map(warnings, func(w overview.Warning) concern { return concern{Warning: w, since: s.onsets.of(w)} })
 }
 
-// fillConcerns fills in a page's list of things that need attention: the worst of all, and at least one for each
-// condition. While the polls of the site fail, that failure heads the list.
+// fillConcerns fills in a page's list of things that need attention. The list has the worst entries of the parameter
+// all, and at least one for each condition. While the polls of the site fail, that failure heads the list.
 func (s *State) fillConcerns(f *Frame, all []concern, now time.Time) {
 	if s.blind() {
 		all = append([]concern{{Warning: overview.Unassessed(s.failure), since: s.failed}}, all...)

@@ -150,9 +150,10 @@ func pollCost(took time.Duration, directories int) time.Duration {
 	return min(took, pollBaseCost+time.Duration(directories)*directoryCost)
 }
 
-// pollDelay returns how long to wait after a poll of the site that lasted took. The delay is a multiple of took, so
-// that polling costs the site only a small share of its time. It is much shorter if watched is set, which means that a
-// browser shows a page. A duration above pollTimeout means that this process was paused, and is capped.
+// pollDelay returns how long to wait after a poll of the site. took is the duration of that poll. The delay is a
+// multiple of it, so that polling costs the site only a small share of its time. The delay is much shorter if watched
+// is set, which means that a browser shows a page. A duration above pollTimeout means that this process was paused, and
+// is capped.
 func pollDelay(took time.Duration, watched bool) time.Duration {
 	factor := time.Duration(unwatchedFactor)
 	if watched {

@@ -216,7 +216,7 @@ func (c detailsCache) store(id events.DirectoryID, d details, failure string, no
 	e.pending = false
 	if failure == "" {
 		e.at = now
-		e.due = now.Add(pollDelay(took, true))
+		e.due = now.Add(pollDelay(took, true)) // true selects the short delay, for a page that a browser shows
 	} else {
 		e.due = now.Add(max(pollInterval, took))
 	}

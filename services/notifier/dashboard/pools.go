@@ -181,8 +181,8 @@ func (s *State) compare(pool string, l *listing) {
 	add(Notice, onlyHere, "not there")
 }
 
-// holdings returns a text that counts a site's directories by role, such as "2 primaries, 1 replica". The number
-// primaries includes the replaced primaries, and total includes the replicas too.
+// holdings returns a text that counts a site's directories by role, such as "2 primaries, 1 replica". The replaced
+// primaries are also counted in primaries. total counts all directories, so the rest are replicas.
 func holdings(primaries, replaced, total int) string {
 	var parts []string
 	add := func(n int, one, many string) {
@@ -266,7 +266,8 @@ func (s *State) peerSide(peer overview.PoolPeer, now time.Time) Side {
 	why := cmp.Or(l.failure, s.failure, "it is being asked")
 	unreachable := contact.State == api.Unreachable
 	outdated := l.failure != "" || unreachable || now.Sub(l.at) > s.listingDelay()+listingTimeout
-	// The last list may be as old as the last visit of the page, so what the directories here know goes first.
+	// Peers are asked less often while no page is shown, so an outdated list may be much older than the reports of the
+	// directories here. Those reports are then preferred.
 	listIsStale := unreachable || (outdated && !l.at.IsZero())
 	switch {
 	case seen.directories > 0 && listIsStale:

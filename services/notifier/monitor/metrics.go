@@ -37,7 +37,7 @@ func (c collector) Describe(out chan<- *prometheus.Desc) {
 // Collect implements [prometheus.Collector].
 func (c collector) Collect(out chan<- prometheus.Metric) {
 	gauge := func(d *prometheus.Desc, value float64, labels ...string) {
-		// A subject that is not UTF-8 cannot be a label. It is still counted.
+		// NewConstMetric fails for a label that is not UTF-8. Such a subject gets no metric of its own, but is counted.
 		all := append([]string{c.site}, labels...)
 		if m, err := prometheus.NewConstMetric(d, prometheus.GaugeValue, value, all...); err == nil {
 			out <- m
@@ -53,7 +53,7 @@ func (c collector) Collect(out chan<- prometheus.Metric) {
 		}
 	}
 	for _, row := range condition.All() {
-		if row.From != condition.Scrapes { // otherwise only Prometheus can detect the condition
+		if row.From != condition.Scrapes { // only Prometheus can detect a condition from Scrapes, so it gets no count here
 			gauge(c.count, float64(counts[row.Name]), string(row.Name), string(row.Rank.Severity()))
 		}
 	}

@@ -184,7 +184,8 @@ func (m *Monitor) load(ctx context.Context) (last uint64, err error) {
 	defer m.mu.Unlock()
 	clear(m.tracker.open)
 	for _, message := range messages {
-		fact, _ := events.Unmarshal(message.Data) // no monitor wrote an unreadable one
+		// An event that cannot be decoded was not written by a monitor, so it does not matter here.
+		fact, _ := events.Unmarshal(message.Data)
 		m.evolve(message.Sequence, fact)
 	}
 	return state.Last, nil

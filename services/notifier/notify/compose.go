@@ -193,7 +193,8 @@ func (o origin) command(r hints.Remedy) string {
 		return o.atSite(r.Command())
 	}
 	r.Steps = slices.Clone(r.Steps)
-	for i := range r.Steps { // a whole command, which is right at that host
+	// Without a program, a step for a host is printed as its arguments only. Name the program, to get a whole command.
+	for i := range r.Steps {
 		r.Steps[i].Program = cmp.Or(r.Steps[i].Program, "tidemark")
 	}
 	return r.Command()
@@ -241,8 +242,10 @@ func mayReplace(f finding, e entry) bool {
 func (o origin) atSite(text string) string {
 	return hints.Redirect(text, func(_ string, at hints.Place) string {
 		if peer, found := lists.Find(o.sites, func(p overview.PoolPeer) bool { return at.URL != "" && p.URL == at.URL }); found {
-			return hints.Place{Site: peer.Site}.Flags() // its address is of no use without a key
+			// Name the peer in place of its address, which is of no use to a reader without a key for that site.
+			return hints.Place{Site: peer.Site}.Flags()
 		}
+		// A command that names a site already stays unchanged, unless it does so by this site's own address.
 		if at != (hints.Place{}) && at != (hints.Place{URL: o.url}) {
 			return ""
 		}

@@ -111,7 +111,7 @@ func (l *login) adopt(other *api.ReceiverLogin) {
 	case l.busy <- struct{}{}:
 		defer func() { <-l.busy }()
 	default:
-		return // the next assessment brings it again
+		return // the login is in use, and the next assessment of the site brings the other node's state again
 	}
 	if other.Version > l.state.Load().Version {
 		l.store(*other)

@@ -88,7 +88,7 @@ func (e entry) headline() string {
 // so if the assessment could not check one of the problem's directories. spread names further directories that the
 // problem may have reached since the last message.
 func (e entry) mayHold(a overview.Assessment, spread []string) bool {
-	// While another problem keeps the heartbeat from being called, nothing can show that it works again.
+	// Some problems stop the calls of the heartbeat URL. Without a call, nothing can show that the URL works again.
 	if e.Condition == condition.HeartbeatFailing && heldBack(a.Warnings) != "" {
 		return true
 	}
@@ -251,7 +251,7 @@ func (r record) isNews(f finding, v *view) bool {
 // That longer wait is waived if quiet is set, which means that no message was sent for [relapseInterval].
 func (e entry) isNews(a aspect, lasted time.Duration, quiet bool) bool {
 	switch {
-	case e.Aspects == nil, slices.Contains(e.Aspects, a):
+	case e.Aspects == nil, slices.Contains(e.Aspects, a): // nil: the entry is from a release that stores no aspects
 		return false
 	case slices.Contains(e.Earlier, a) && !quiet:
 		return lasted >= relapseDelay
@@ -277,7 +277,8 @@ func (r record) opened(f finding, v *view) []entry {
 		return append(r.Entries, e)
 	}
 
-	// The new entry takes over the past of the one that it replaces.
+	// The new entry takes over the past of the one that it replaces. Earlier has the aspects that only earlier messages
+	// had, and Returns counts how often the problem has come back soon after an end.
 	if old := r.Entries[i]; old.isOpen() {
 		e.Earlier = slices.DeleteFunc(slices.Concat(old.Aspects, old.Earlier), func(a aspect) bool { return slices.Contains(e.Aspects, a) })
 		e.Earlier = e.Earlier[:min(len(e.Earlier), aspectsMax)]

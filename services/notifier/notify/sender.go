@@ -69,8 +69,10 @@ type sender struct {
 func (s *sender) describe(withRecord bool) api.Receiver {
 	r := s.record.Load()
 	described := api.Receiver{ID: s.ID, Name: s.Name, Error: r.Error, Login: s.login.describe()}
-	if withRecord && !s.saving.Load() { // a notifier whose disk hangs must lose its turn
-		described.Record, _ = json.Marshal(r) // without it, the others keep their own
+	// The record is left out while it is being saved. If the disk hangs, the other notifiers thus stop counting this one,
+	// and one of them takes over the sending.
+	if withRecord && !s.saving.Load() {
+		described.Record, _ = json.Marshal(r) // after an error, the other notifiers keep their own records
 	}
 	return described
 }
@@ -84,7 +86,8 @@ func (s *sender) step(ctx context.Context, a overview.Assessment) {
 	s.merge(s.of.records(ctx))
 	// Just after its start, this sender may not know all problems or all other notifiers yet, so it sends nothing.
 	if s.view.watched < beginMargin {
-		s.retryAt = 0 // the failures may be those of a URL that has since been corrected
+		// Failures from before the start must not delay the first attempt, because the URL may have been corrected since.
+		s.retryAt = 0
 		return
 	}
 	if !s.hasTurn() {
@@ -105,7 +108,9 @@ func (s *sender) step(ctx context.Context, a overview.Assessment) {
 func (s *sender) test(ctx context.Context, a overview.Assessment) api.ReceiverTest {
 	defer s.save()
 	if s.login != nil {
-		s.merge(s.of.records(ctx)) // another node may just have been refused
+		// The receiver's server may just have refused this login to another node. Learn of that before the attempt, because
+		// the server may ban the site for too many refused logins.
+		s.merge(s.of.records(ctx))
 	}
 	message := s.testMessage()
 	message.Test = true

@@ -158,7 +158,8 @@ func (v *view) observe(a overview.Assessment, entries []entry) {
 	v.watched += step
 	v.find(a)
 
-	// Each map is built again, so what is no longer found drops out. Only held fades gradually.
+	// Each map is built again, so a problem that is no longer found drops out. The exception is held, where its time
+	// shrinks half as fast as it grew. So a problem that holds most of the time is told, even if it never lasts long.
 	held := map[key]time.Duration{}
 	unbroken := map[key]time.Duration{}
 	for k, before := range v.held {

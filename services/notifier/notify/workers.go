@@ -68,7 +68,8 @@ func (s *Service) reconcile(ctx context.Context) (failure error) {
 	before := s.workers()
 	for _, r := range before {
 		if !slices.ContainsFunc(all, r.equal) {
-			r.stop() // before its successor loads the record
+			// Stop it before any worker starts, because a new worker for this receiver loads the file that this one writes.
+			r.stop()
 		}
 	}
 	var after []*running
@@ -106,6 +107,7 @@ func (s *Service) newWorker(w wanted, others []*running) *running {
 		if other, shares := lists.Find(others, func(other *running) bool { return other.Login == w.Login }); shares {
 			r.login = other.login
 		} else {
+			// Account and Password are hashes, so the file's name reveals no secret.
 			r.login = loadLogin(w.Login, filepath.Join(folder, "login-"+w.Login.Account+w.Login.Password), log)
 		}
 		to = r.login.guard(to)

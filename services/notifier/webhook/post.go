@@ -41,7 +41,7 @@ func newClient(allowPrivate bool, connectTimeout time.Duration) *http.Client {
 			TLSHandshakeTimeout:    connectTimeout,
 			ForceAttemptHTTP2:      true,
 			DisableCompression:     true,
-			MaxIdleConnsPerHost:    2, // one event and one resent letter
+			MaxIdleConnsPerHost:    2, // for one new event, and one abandoned event that an operator has resent
 			IdleConnTimeout:        idleTimeout,
 			MaxResponseHeaderBytes: headerBytesMax,
 		},

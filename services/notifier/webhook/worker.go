@@ -90,7 +90,8 @@ func (w *worker) handle(ctx context.Context, d *bus.Delivery) error {
 	}
 	outcome := w.attempt(ctx, d, EventID(l.sequence), body)
 	if ctx.Err() != nil {
-		return d.Again(0) // so that the next notifier need not wait
+		// This notifier is stopping. Give the message back now, so that the next one need not wait for a redelivery.
+		return d.Again(0)
 	}
 	return w.finishAttempt(ctx, d, l, outcome)
 }
@@ -151,7 +152,9 @@ func (w *worker) finishAttempt(ctx context.Context, d *bus.Delivery, l letter, o
 	}
 
 	now := time.Now()
-	running := now.Sub(w.began) // by the monotonic clock
+	// running comes from the monotonic clock. So began plus running is what the system clock would read if it had not
+	// been set since.
+	running := now.Sub(w.began)
 	age := ageOf(d.Stored, now, w.began.Add(running))
 	attempts := Attempts{Tries: d.Tries, Refusals: w.refusals, Age: age, Running: running}
 	step, delay := w.policy.Decide(o, attempts, rand.Float64())

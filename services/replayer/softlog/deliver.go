@@ -46,7 +46,9 @@ func (d *Deliverer) Deliver(ctx context.Context) error {
 		epoch = w.Epoch
 	}
 	req.State.Line = epoch
-	if err := l.Sync(); err != nil { // a new epoch makes the owner forget the last one's outcomes
+	// Attaching with a new epoch makes the owner forget the outcomes of the previous epoch, so they must be durable
+	// here first.
+	if err := l.Sync(); err != nil {
 		return err
 	}
 
@@ -110,7 +112,9 @@ func (d *Deliverer) dial(ctx context.Context, req api.AttachRequest) (conn *tran
 // position, which is recorded with any loss.
 func (d *Deliverer) settle(epoch, last uint64, outcomes []clienttable.Outcome, at events.Position) error {
 	for w := d.Log.oldest(); w != nil && w.Epoch == epoch && w.Number <= last; w = d.Log.oldest() {
-		version := never // marks a refusal; the owner has forgotten an outcome only if this log is from a backup
+		// The version never marks a refusal. An outcome is missing only if this log was restored from a backup, so that
+		// it asks about a write that the owner has already forgotten.
+		version := never
 		i := slices.IndexFunc(outcomes, func(o clienttable.Outcome) bool { return o.Number == w.Number })
 		refused := i >= 0 && outcomes[i].Refused
 		if i >= 0 && !refused {
@@ -133,6 +137,7 @@ func exchange(conn *transport.Conn, batch []*write, data []byte) (outcomes []cli
 		if err != nil {
 			return nil, err
 		}
+		// A single write is sent at once. The frames of a larger batch may share one write to the connection.
 		conn.Send(len(batch) == 1, request.Append)
 	}
 	outcomes = make([]clienttable.Outcome, len(batch))
@@ -162,7 +167,8 @@ func call(conn *transport.Conn, verb clientproto.Verb) error {
 	return cmp.Or(err, answer.Err)
 }
 
-// await returns the body of the next frame of a kind, or the error of a failed request.
+// await returns the body of the next frame of the given kind, and skips other frames. If the owner reports a failed
+// request first, await returns that error.
 func await(conn *transport.Conn, kind byte) ([]byte, error) {
 	for {
 		frame, err := conn.Next()

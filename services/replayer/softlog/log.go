@@ -367,8 +367,8 @@ func (l *Log) Trim() error {
 }
 
 // trim deletes the oldest files of the log, as long as they hold only retired writes, which the copy has applied or the
-// owner has refused. It keeps the newest file while that is smaller than idle bytes, so that the file can be appended
-// to. The caller holds mu.
+// owner has refused. idle is a size in bytes. While the newest file is smaller than that, trim keeps it for further
+// writes. The caller holds mu.
 func (l *Log) trim(idle int64) error {
 	for len(l.segments) > 0 {
 		s := l.segments[0]
@@ -376,7 +376,9 @@ func (l *Log) trim(idle int64) error {
 		if s.last > lastRetired || (s == l.newest() && s.end.Load() < idle) {
 			break
 		}
-		// Later writes need the outcomes of these writes. Also, files must disappear durably oldest first.
+		// A later write may expect the version that one of this file's writes got. The record of that outcome may be in
+		// the newest file, so sync that file first. The folder is synced after each removal, so that the files disappear
+		// oldest first even in a crash.
 		if err := l.newest().sync(); err != nil {
 			return err
 		}

@@ -37,9 +37,10 @@ func Open(fsys vfs.FS, folder string, limit int64, log *slog.Logger) (*Log, erro
 	return l, nil
 }
 
-// load rebuilds the log's state from its files, in order, and cuts off a torn end of the last file. An undelivered
-// write may expect the result of an earlier write whose file has been deleted. load takes that version from the earlier
-// write's outcome, which is in a later file.
+// load rebuilds the log's state from its files, in order, and cuts off a torn end of the last file.
+//
+// An undelivered write may expect an object to have the version that an earlier write gave it. The file of that earlier
+// write may have been deleted. load then takes the version from the earlier write's outcome, which is in a later file.
 func (l *Log) load(log *slog.Logger) error {
 	names, err := l.fs.ReadDir(l.folder)
 	if err != nil {
@@ -85,9 +86,9 @@ func (l *Log) load(log *slog.Logger) error {
 	return l.cutTornEnd(torn, log)
 }
 
-// replay loads one record, which ends at the byte end of the file s. The record is either a write or the owner's
-// outcome for a write. If it is the outcome for a write whose file has been deleted, replay puts the write's version
-// into gone, by the write's number.
+// replay loads one record of the file s. end is the offset at which the record ends. The record is either a write or
+// the owner's outcome for a write. If it is the outcome for a write whose file has been deleted, replay puts the
+// write's version into the map gone, under the write's number.
 func (l *Log) replay(record []byte, s *segment, end int64, gone map[uint64]events.Position) error {
 	if kind(record[0]) != settled {
 		w, err := decodeWrite(record)
@@ -143,7 +144,8 @@ func (l *Log) cutTornEnd(torn []byte, log *slog.Logger) error {
 	return s.seal()
 }
 
-// Close ends the sessions, and syncs. A log whose writes are all retired leaves no files.
+// Close ends the sessions, and syncs the log. It deletes the files that hold only retired writes, which the copy has
+// applied or the owner has refused. If that leaves the log's folder empty, it removes the folder too.
 func (l *Log) Close() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

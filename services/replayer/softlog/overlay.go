@@ -53,7 +53,7 @@ func (o *object) cover(p piece) {
 	if first < len(o.pieces) && o.pieces[first].from < p.from { // the beginning of that piece stays visible
 		with = []piece{{from: o.pieces[first].from, to: p.from, of: o.pieces[first].of}, p}
 	}
-	if last < len(o.pieces) { // and so does the end of this one
+	if last < len(o.pieces) { // the first piece that ends after p stays, without any part that p covers
 		o.pieces[last].from = max(o.pieces[last].from, p.to)
 	}
 	o.last = p.of
@@ -65,7 +65,7 @@ func (v overlay) remove(w *write) {
 	first, count := w.objects()
 	for index := first; index < first+count; index++ {
 		key := objectKey{w.Image, index}
-		if o := v[key]; o.last == w {
+		if o := v[key]; o.last == w { // the oldest write is also the object's newest, so it is the only one
 			delete(v, key)
 		} else {
 			o.pieces = slices.DeleteFunc(o.pieces, func(p piece) bool { return p.of == w })
@@ -93,7 +93,8 @@ func (v overlay) read(base Base, p []byte, offset uint64) error {
 		}
 		at = to
 	}
-	_, err := base.ReadAt(nil, int64(offset)+int64(len(p))) // the image may have shrunk below the overlay
+	// The image may have shrunk since the overlay's writes. An empty read checks that the range still ends within it.
+	_, err := base.ReadAt(nil, int64(offset)+int64(len(p)))
 	return err
 }
 

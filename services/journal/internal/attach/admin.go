@@ -115,7 +115,8 @@ func (srv *Server) Status() (s api.ClientsStatus) {
 			s.RefusedClients = append(s.RefusedClients, c)
 		}
 
-		if evicted { // that state covers all its images
+		// An evicted client is evicted from all its images, so they are not listed one by one.
+		if evicted {
 			continue
 		}
 		for _, image := range c.EvictedFrom {
@@ -179,6 +180,7 @@ func (srv *Server) remove(
 			if err := srv.logNotices(n); err != nil {
 				return err
 			}
+			// A recovery that is under way must no longer wait for this client's replays.
 			srv.window.finish(c.ID)
 		}
 		return nil

@@ -41,6 +41,7 @@ func (cc *clientConn) runBarrier(ctx context.Context, e events.Entry) {
 	}
 	cc.barrier.Store(false)
 	if err != nil {
+		// true says that no later request is in flight, so the connection may stay open.
 		cc.sendFailed(e.Request.Number, ops.WrapWithDirectory(srv.cfg.Dir.Name, err), true)
 		return
 	}
@@ -110,6 +111,7 @@ func (cc *clientConn) executeBarrier(ctx context.Context, e events.Entry) error 
 	if _, err := cfg.Ops.Run(ctx, op); err != nil {
 		return err
 	}
+	// A replay (op.Recovers) is answered without waiting for another site's confirmation.
 	if err := cfg.Ops.AwaitSettled(ctx); err != nil || op.Recovers {
 		return err
 	}
@@ -141,7 +143,8 @@ func (srv *Server) checkNoLaterWrites(intent events.Event, e *events.Entry) erro
 	cfg := &srv.cfg
 	for _, id := range store.ImagesOf(intent) {
 		image, ok := cfg.Store.Image(id)
-		needsCheck := e.Notice != nil // it creates an orphan
+		// An operation with a notice is a removal that leaves an orphan, although its intent is a rename (see unlink).
+		needsCheck := e.Notice != nil
 		switch f := intent.(type) {
 		case events.ImageRemoved, events.SnapshotsCreated:
 			needsCheck = true
@@ -169,6 +172,7 @@ func (cc *clientConn) endHoldsForReplay(intent events.Event, e events.Entry) err
 	switch intent.(type) {
 	case events.ImageRemoved, events.ImageResized:
 		if before, err := cc.server.cfg.Store.Check(intent); err == nil && slices.Equal(before, e.Before) {
+			// Every older hold, from the mode Reading upwards, becomes Unheld.
 			return cc.endOlderHolds(store.ImagesOf(intent)[0], e.Version, events.Reading, events.Unheld)
 		}
 	}

@@ -283,9 +283,10 @@ type readCall struct {
 	call   clientproto.Call
 }
 
-// answerRead answers a client's read with the data and with the versions of the objects that were read. After a loss of
-// journal entries, these versions show whether the client has read lost data. They are taken after the data, so they
-// are never too old. They may be too new, which only makes that check stricter than necessary.
+// answerRead answers a client's read with the data and with the versions of the objects that were read. If the journal
+// later loses entries, these versions show whether the client has read data that is now lost. The versions are looked
+// up after the data is read, so they are never older than the data. They may be newer, which only makes that check
+// stricter than necessary.
 func (cc *clientConn) answerRead(ctx context.Context, h *handle, c clientproto.Call) {
 	backlog := cc.server.cfg.Journal.Memory().Budget().InFlight
 	if backlog > 0 && c.Length > uint64(backlog/8) {
@@ -296,7 +297,9 @@ func (cc *clientConn) answerRead(ctx context.Context, h *handle, c clientproto.C
 	}
 
 	answer := clientproto.Answer{ID: c.ID, Err: checkCallRange(h, c, clientproto.ReadMax)}
-	if answer.Err == nil && h.Mode == events.Reading && h.Snapshot == 0 { // only such a hold allows a rollback
+	// An image may be rolled back while a client holds it only for reading. Such a client's read therefore waits until
+	// the store shows every acknowledged operation.
+	if answer.Err == nil && h.Mode == events.Reading && h.Snapshot == 0 {
 		answer.Err = toClientError(cc.server.cfg.Ops.AwaitSettled(ctx))
 	}
 	if answer.Err != nil {
@@ -387,6 +390,7 @@ func (cc *clientConn) executeCall(ctx context.Context, h *handle, c clientproto.
 // again, because that writer may be the source of a live migration. If the client has set req.Identify, the reply names
 // the other client in place of an error.
 func (cc *clientConn) awaitRight(ctx context.Context, h *handle, req clientproto.RightRequest) (clientproto.RightReply, error) {
+	// A client that has handed the image over gets it back only if no other client has written to it since.
 	if req.Yielded != 0 {
 		if err := cc.server.rights.checkUnchangedSince(ctx, h.image, req.Yielded); err != nil {
 			return clientproto.RightReply{}, toClientError(err)
@@ -419,11 +423,14 @@ func (cc *clientConn) answerLookup(
 		return opened, err
 	}
 	opened.Shared = h.image.Shared()
+	// A block device never gives up its right to write. Its lookup counts as an unflushed change, so that other clients
+	// do not take it for an idle writer and wait for it.
 	if req.Mapped && h.Mode >= events.Writing {
 		h.activity.recordChange(false)
 	}
 	if req.Content && h.Snapshot == 0 {
-		applier := cc.server.cfg.Applier // reads also show the writes that are not applied yet
+		// The client's reads show all logged writes, but ContentVersion counts only the applied ones. So wait for those.
+		applier := cc.server.cfg.Applier
 		err = applier.AwaitApplied(ctx, applier.Marks().Logged.Position)
 		opened.Content = new(h.image.ContentVersion())
 		opened.Timeline = cc.server.cfg.Store.Timeline(h.image)
@@ -490,9 +497,10 @@ func (cc *clientConn) lookUp(ctx context.Context, s clienttable.Subject, name cl
 	return cc.describe(s)
 }
 
-// leave removes the client from the table, unless it has a newer connection or is in the state [api.ClientEvicted]:
-// evicted, with no hold left. That record stays, so that operators see the eviction in the status. (A client that was
-// evicted from only some of its images still has holds, and is removed.) The caller holds the operation lock.
+// leave removes a client from the client table, at its own request. It does nothing if the client has a newer
+// connection. It also keeps a client that was evicted and has no hold left ([api.ClientEvicted]), so that operators see
+// the eviction in the status. A client that was evicted from only some of its images is removed. The caller holds the
+// operation lock.
 func (cc *clientConn) leave(openCtx context.Context) error {
 	srv := cc.server
 	c := srv.table.Get(cc.id)
@@ -501,7 +509,8 @@ func (cc *clientConn) leave(openCtx context.Context) error {
 	}
 	defer cc.refreshHandles()
 	err := srv.logNotices(events.Notice{What: events.ClientLeft, Client: cc.id})
-	if fault.CodeOf(err) == fault.NoSpace { // the client does not retry
+	// The client does not repeat its request, so after a lack of space the owner retries in the background.
+	if fault.CodeOf(err) == fault.NoSpace {
 		srv.mu.Lock()
 		defer srv.mu.Unlock()
 		if !srv.closed {

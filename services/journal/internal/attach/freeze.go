@@ -38,7 +38,7 @@ func (srv *Server) AwaitHolders(ctx context.Context) error {
 	mayWrite := func(h clienttable.Hold) bool { return h.Mode > events.Reading }
 	for slices.ContainsFunc(srv.table.Holds(mayWrite), reconnects) {
 		if !wait.Sleep(ctx, rightsPollInterval) {
-			break // FreezeHosts names the client
+			break // FreezeHosts then fails with an error that names the missing client
 		}
 	}
 	return nil
@@ -138,6 +138,7 @@ func (f *freezes) report(c clientproto.Call) {
 // closed, or on return at the latest. An empty Freeze message is the order to thaw.
 func (cc *clientConn) freeze(ctx context.Context, images []events.ImageID, frozen func(), thaw <-chan struct{}) error {
 	id, result := cc.freezes.begin(frozen)
+	// The argument true says that no further frame follows soon, so Send writes at once.
 	cc.conn.Send(true, clientproto.Freeze{ID: id, Images: images}.Append)
 	orderThaw := sync.OnceFunc(func() { cc.conn.Send(true, clientproto.Freeze{}.Append) })
 	defer orderThaw()

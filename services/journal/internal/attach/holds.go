@@ -75,8 +75,8 @@ func (cc *clientConn) open(ctx context.Context, hold clienttable.Hold) (*handle,
 	return &handle{Hold: hold, image: image, device: device, close: release, activity: cc.server.rights.activityOf(image.ID())}, nil
 }
 
-// openHolds opens the client's holds as the table lists them. A hold that cannot be opened ends when the client's
-// recovery concludes.
+// openHolds opens a handle for each hold that the client table lists for this client. A hold that cannot be opened ends
+// when the client's recovery concludes.
 func (cc *clientConn) openHolds(ctx context.Context) {
 	for _, hold := range cc.server.table.Get(cc.id).Holds {
 		h, err := cc.open(ctx, hold)
@@ -155,6 +155,8 @@ func (cc *clientConn) changeHold(ctx context.Context, e events.Entry) (err error
 	takesCharge := false // the client becomes the image's writer
 	switch held := cc.handle(subject); {
 	case n.Mode == events.Unheld: // close
+		// Abandoned means that the gateway's NBD client has vanished without closing the image. The image then counts as
+		// unclosed, unless it was handed over and another writer has taken charge of it.
 		if held != nil && e.Notice.Text == clientproto.Abandoned && !srv.hasSuccessor(held.Hold) {
 			srv.cfg.Unclosed.Add(n.Image)
 		}
@@ -230,9 +232,9 @@ func (srv *Server) baseVersion(ctx context.Context, image *store.Image, e events
 // original position. Each hold on the image that is older than version, and whose mode is at least conflictMin, is set
 // to the mode downgradeTo.
 //
-// The request succeeded originally, so those holds had been ended or downgraded by then. If the owner had done that, no
-// client can replay it. Once the recovery has ended, the holds are left alone, because their clients may have used them
-// since. The caller holds the operation lock.
+// The request succeeded originally, so those holds had been ended or downgraded by then. But if the owner had done that
+// on its own, the journal has lost that entry, and no client has a request to replay for it. Once the recovery has
+// ended, the holds are left alone, because their clients may have used them since. The caller holds the operation lock.
 func (cc *clientConn) endOlderHolds(image events.ImageID, version events.Position, conflictMin, downgradeTo events.HoldMode) error {
 	srv := cc.server
 	if !srv.window.isOpen.Load() {
@@ -273,7 +275,8 @@ func (cc *clientConn) checkHoldReplay(ctx context.Context, n *events.Notice, e e
 		overtaken = false
 	}
 	unchanged := len(e.Before) > 0 && e.Before[0] == image.Version()
-	// An earlier version that this history has means that the image itself is not from the lost part.
+	// If the image's version precedes the request and is in this history, the image existed before the journal lost its
+	// end. Its ID therefore still means the same image.
 	sameImage := unchanged || (image.Version() < e.Version && srv.history().has(image.Version()))
 	if !sameImage || overtaken {
 		return fault.New(fault.VersionMismatch, "image %s is not what it was at %v", name.Image, e.Version)

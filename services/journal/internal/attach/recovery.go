@@ -37,7 +37,7 @@ const bootMark = "answering"
 func ThisBoot() string {
 	id, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
-		random, _ := site.NewID() // without an ID, all boots look alike
+		random, _ := site.NewID() // if this fails too, the ID is empty and all boots look alike
 		return random
 	}
 	return strings.TrimSpace(string(id))
@@ -114,8 +114,10 @@ func (srv *Server) BeginRecovery(ctx context.Context) error {
 			return err
 		}
 	}
+	// The boot mark that was read above has served its purpose: if a recovery has begun, the journal now says so. If the
+	// journal was too full for that entry, the mark is the only record of the recovery, and must stay.
 	if err == nil && !srv.recoveryUnlogged {
-		_ = fsys.Remove(srv.BootMarkPath()) // from here on the journal records whether a recovery is due
+		_ = fsys.Remove(srv.BootMarkPath())
 	}
 	return nil
 }
@@ -159,7 +161,7 @@ func (srv *Server) openWindow() error {
 		cfg.Writer.LogLater(began.Entry())
 		srv.bootMarked = false
 		srv.recoveryUnlogged = true
-		_ = srv.markBoot() // each attach retries
+		_ = srv.markBoot() // after a failure, it is tried again whenever a client attaches
 		return nil
 	}
 	return err
@@ -291,7 +293,9 @@ func (cc *clientConn) concludeRecovery(ctx context.Context, report clientproto.R
 	if ctx.Err() != nil || srv.connOf(cc.id) != cc || srv.table.Get(cc.id) == nil {
 		return clientproto.RecoveryResult{}, writer.ErrClosed
 	}
-	if err := srv.cfg.Applier.Drain(ctx); err != nil { // after the reply the client may leave, and drop its log
+	// After the reply, the client may detach and delete its own log of requests. So wait until the replayed requests
+	// are applied here.
+	if err := srv.cfg.Applier.Drain(ctx); err != nil {
 		return clientproto.RecoveryResult{}, err
 	}
 
@@ -318,7 +322,8 @@ func (cc *clientConn) concludeRecovery(ctx context.Context, report clientproto.R
 	err := srv.logNotices(notices...)
 	onlyCloses := !slices.ContainsFunc(notices, func(n events.Notice) bool { return n.What != events.ImageHeld })
 	if fault.CodeOf(err) == fault.NoSpace && onlyCloses {
-		err = nil // reads must continue
+		// A full journal must not keep the client from reading. The ends of its holds are journaled later.
+		err = nil
 		go cc.closeWhenSpace()
 	}
 	cc.refreshHandles()
@@ -406,7 +411,8 @@ func (cc *clientConn) readIsLost(here history, seen clientproto.Seen) bool {
 	if soleWriter && version > h.Since {
 		return false // its own write, which was replayed or refused
 	}
-	// A later version from the lost tag can only have been replayed on top of it.
+	// The read is not lost if the object now has that version, or a later one of the same tag. A later version can only
+	// have been replayed on top of the one that was read.
 	current := h.image.ObjectVersion(seen.Object)
 	return current < version || current.Tag() != version.Tag()
 }
@@ -490,8 +496,9 @@ func (w *recoveryWindow) updateOrder(f func(o *replayOrder)) {
 	w.changed.Notify()
 }
 
-// open begins to wait for clients, unless the window was opened before. It waits length for absent clients, and three
-// times as long for clients that are still replaying.
+// open begins a recovery that waits for the clients in awaited, unless this opening has already had one. after is the
+// position at which the journal ended before this opening's claim. Disconnected clients are awaited for the duration
+// length, and clients that are still replaying for three times as long.
 func (w *recoveryWindow) open(after events.Position, length time.Duration, awaited []events.ClientID) {
 	w.updateOrder(func(o *replayOrder) {
 		if wait.Fired(w.opened) {
@@ -516,7 +523,8 @@ func (w *recoveryWindow) join(id events.ClientID) {
 	})
 }
 
-// leave records that a client's connection has ended. It is waited for again if it had not finished its replay.
+// leave records that a client's connection has ended. If the client had not finished its replay, the recovery waits for
+// it to reconnect, but only until the soft deadline.
 func (w *recoveryWindow) leave(id events.ClientID) {
 	w.updateOrder(func(o *replayOrder) {
 		if _, replays := o.next[id]; replays && time.Now().Before(w.softDeadline) {
@@ -563,7 +571,7 @@ func (w *recoveryWindow) awaitOrder(ctx context.Context, id events.ClientID, ver
 	}
 }
 
-// await returns when the window is not open.
+// await waits until the running recovery has ended. It returns at once if none is running.
 func (w *recoveryWindow) await(ctx context.Context) error {
 	if !w.isOpen.Load() {
 		return nil
@@ -602,7 +610,8 @@ func (w *recoveryWindow) close() {
 	close(w.closed)
 }
 
-// waitingFor returns the clients that are awaited or still replay, or nil if the window is not open.
+// waitingFor returns the clients that the recovery waits for: those that have yet to connect, and those that are still
+// replaying. It returns nil if no recovery is running.
 func (w *recoveryWindow) waitingFor() []events.ClientID {
 	w.mu.Lock()
 	defer w.mu.Unlock()

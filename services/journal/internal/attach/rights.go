@@ -60,6 +60,7 @@ type clientSet interface {
 
 // otherWriters returns the holds of other clients that keep the client self from writing to an image.
 func (r *rights) otherWriters(image *store.Image, self events.ClientID) []clienttable.ClientHold {
+	// Any right to write keeps others out. On a shared image, only a lease (the mode Caching) does.
 	blocking := events.Writing
 	if image.Shared() {
 		blocking = events.Caching
@@ -197,7 +198,8 @@ func (r *rights) awaitWritable(ctx context.Context, image *store.Image, id event
 	}
 }
 
-// evictAbsent ends the right of a writer that is away, unless it has reconnected.
+// evictAbsent evicts the disconnected client id from an image, which ends its right to write. It does nothing if the
+// client has reconnected or lost that right in the meantime.
 func (r *rights) evictAbsent(ctx context.Context, image *store.Image, id events.ClientID) error {
 	srv := r.clients
 	return srv.withLock(ctx, func(context.Context) error {
@@ -244,7 +246,7 @@ func (r *rights) flushLeaseOnOpen(ctx context.Context, image *store.Image, by ev
 		return
 	}
 	if image.Shared() {
-		_ = r.endLease(ctx, image) // the next writer tries again
+		_ = r.endLease(ctx, image) // after a failure, the next client that asks to write ends the lease
 	} else if release, err := r.recallLeases(ctx, match); err == nil {
 		release()
 	}
@@ -450,7 +452,7 @@ func (d *DirectRight) BeginChange(ctx context.Context, fua bool) error {
 func (d *DirectRight) handOver(ctx context.Context, record func(events.ImageID)) error {
 	d.placing.Lock()
 	defer d.placing.Unlock()
-	if d.rights.writer.MustPark() { // parked changes are not placed yet
+	if d.rights.writer.MustPark() { // the changes that are held back (parked) have no position in the journal yet
 		return fault.New(fault.NoQuorum, "the writes to image %s wait for a quorum", d.image.Name())
 	}
 	if err := d.rights.writer.Drain(ctx); err != nil {
@@ -525,7 +527,8 @@ func (d *DirectRight) Flushed() { d.activity.recordFlush() }
 // HandedOver reports whether the right has been handed over to another writer.
 func (d *DirectRight) HandedOver() bool { return d.handedOverAt.Load() != 0 }
 
-// HandOver ends the right of an image's writer, once all its writes are safe. The writer keeps the image open.
+// HandOver takes the right to write an image from its writer, once all its writes are durable, so that another writer
+// can get the right. The former writer keeps the image open.
 func (srv *Server) HandOver(ctx context.Context, req api.ImageRequest) (reply api.HandOver, err error) {
 	image, err := ops.FindImage(srv.cfg.Store, req.Image)
 	if err != nil {
@@ -554,12 +557,12 @@ func (srv *Server) HandOver(ctx context.Context, req api.ImageRequest) (reply ap
 
 	err = srv.withLock(ctx, func(openCtx context.Context) error {
 		for _, h := range srv.rights.otherWriters(image, directClient) {
-			// The client reconnects at once, and learns of the hand-over from its recovery.
+			// The client reconnects at once, and learns of the hand-over from the answer to its call Recovered.
 			if err := srv.disconnect(openCtx, h.Client); err != nil {
 				return err
 			}
 			n := events.Notice{What: events.ImageHeld, Client: h.Client, Image: h.Image, Mode: events.Reserving}
-			if h.Spoiled {
+			if h.Spoiled { // one of its writes was refused, so it loses the whole hold, and not only the right to write
 				n = events.Notice{What: events.ClientEvicted, Client: h.Client, Image: h.Image, Text: srv.table.Get(h.Client).Reason}
 			}
 			srv.cfg.Unclosed.HandOver(h.Image)
@@ -573,7 +576,8 @@ func (srv *Server) HandOver(ctx context.Context, req api.ImageRequest) (reply ap
 	return reply, err
 }
 
-// checkUnchangedSince refuses a writer that handed an image over at a position, if another client has written since.
+// checkUnchangedSince returns errHandedOver if an image was written after yielded, the position at which a writer
+// handed its right over. That writer may then not take the right back.
 func (r *rights) checkUnchangedSince(ctx context.Context, image *store.Image, yielded events.Position) error {
 	if err := r.writer.Drain(ctx); err != nil {
 		return err
@@ -593,7 +597,8 @@ func (srv *Server) ClearImage(ctx context.Context, req api.ImageRequest) (api.No
 		if err != nil {
 			return err
 		}
-		// A gateway may keep the image open for a guest whose connection broke. Its next recovery ends that.
+		// A gateway may keep the image open for a guest whose connection broke. The disconnect makes the gateway attach
+		// again. It then learns that the image was cleared, and stops keeping it open.
 		for _, h := range srv.table.Holds(func(h clienttable.Hold) bool { return h.Image == image.ID() }) {
 			if err := srv.disconnect(openCtx, h.Client); err != nil {
 				return err

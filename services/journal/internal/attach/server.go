@@ -291,7 +291,9 @@ func (srv *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.
 		return reply, err
 	}
 	cc := newClientConn(srv, req, c)
-	if earlier != nil && earlier.soft == nil { // the rest of its refused writes goes where the first have gone
+	// An evicted client saves its refused writes in conflict images. If it has reconnected in the middle of that, it
+	// continues in the conflict images that its earlier connection began.
+	if earlier != nil && earlier.soft == nil {
 		cc.begun = earlier.begun
 	}
 	if reply.Common < req.State.Seen { // the client has seen entries that this history lacks
@@ -390,11 +392,14 @@ func (srv *Server) joinNotices(req api.AttachRequest, here history) []events.Not
 	switch dismissed, found := srv.table.Dismissed(req.Client, req.State.Line); {
 	case found:
 		joined.Last = dismissed.Last
-		// The client knows of its eviction already, or has no holds to lose: a soft master never says where it joined.
+		// No eviction is needed if the client knows of its eviction already. Nor is one needed for a soft master, which
+		// has no holds to lose. A soft master always leaves Joined zero.
 		if srv.connUnderSameEviction(req) != nil || req.State.Joined == 0 {
 			return []events.Notice{joined}
 		}
-	case here.has(req.State.Joined): // it is no longer known which of its last requests were executed
+	// The client joined in this history, but the table has forgotten it. So it is no longer known which of its last
+	// requests were executed.
+	case here.has(req.State.Joined):
 		joined.Last = max(req.Committed, req.Floor)
 	case req.Floor > 0:
 		why = lostBeyondReplay(0, req.Floor)

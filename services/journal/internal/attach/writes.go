@@ -131,7 +131,7 @@ func (cc *clientConn) submit(ctx context.Context, image *store.Image, e events.E
 		return p.unplaced
 	}
 
-	// The change builds on another client's change that is not safe yet, so sync the journal and submit it again. Pause
+	// The change builds on another client's change that is not durable yet, so sync the journal and submit it again. Pause
 	// the writer during the sync. Otherwise a client that keeps writing could starve this one.
 	if err := w.Pause(); err != nil {
 		return err
@@ -141,7 +141,7 @@ func (cc *clientConn) submit(ctx context.Context, image *store.Image, e events.E
 		return err
 	}
 	p.unplaced = nil
-	w.SubmitParts(ctx, []writer.Change{c}, new(atomic.Bool), p.done)
+	w.SubmitParts(ctx, []writer.Change{c}, new(atomic.Bool), p.done) // a non-nil flag lets the change bypass the pause
 	return p.unplaced
 }
 
@@ -313,8 +313,9 @@ func (cc *clientConn) placeSoft(ctx context.Context, id events.ImageID, write cl
 	if err := cc.soft.resolve(e); err != nil {
 		return err
 	}
-	// An unwritten object has the same version in every image, and a history that has lost this image may have given its
-	// ID to another one.
+	// Refuse the write if the history has lost the version of the image that the soft master saw. The image's ID may then
+	// belong to another image. The objects' versions would not reveal that, because an unwritten object has the same
+	// version in every image.
 	here := srv.history()
 	if write.ImageVersion.Tag() >= here.tags[0].Tag && !here.has(write.ImageVersion) {
 		return fault.New(fault.VersionMismatch, "the image was at version %v, which is lost", write.ImageVersion)
@@ -346,7 +347,8 @@ func (cc *clientConn) saveRefused(ctx context.Context, e events.Entry, why error
 	id, offset, length, _ := events.Range(e.Event)
 	conflict := cc.conflicts[id]
 	create := !cc.canSaveIn(conflict, offset+length)
-	// The last refusal spoiled only the hold of that time, and the client may have reopened the image since.
+	// Journaling a refusal marks the client's hold as spoiled, so that the client loses the image. The client may have
+	// reopened the image since the last refusal. Its new hold is not spoiled, so this refusal must be journaled too.
 	h := cc.handle(clienttable.Subject{Image: id})
 	unspoiled := h != nil && !h.Spoiled
 	if create || unspoiled {
@@ -375,8 +377,9 @@ func (cc *clientConn) saveRefused(ctx context.Context, e events.Entry, why error
 	return cc.submit(ctx, conflict, events.Entry{Request: e.Request, Event: redirected}, false)
 }
 
-// logRefusal journals and publishes why a request was refused. request is zero unless the notice is the only record of
-// the request. The caller holds the operation lock.
+// logRefusal journals a notice that says why a client's request was refused, and publishes that reason as an event. If
+// request is not zero, the notice's entry also stands for that request in the journal. Pass zero if the request gets an
+// entry of its own. The caller holds the operation lock.
 func (cc *clientConn) logRefusal(subject clienttable.Subject, text string, request events.Request) error {
 	srv := cc.server
 	e := events.Notice{What: events.RequestRefused, Client: cc.id, Image: subject.Image, Snapshot: subject.Snapshot, Text: text}.Entry()
@@ -429,7 +432,8 @@ func (cc *clientConn) prepareConflictImage(ctx context.Context, id events.ImageI
 		return nil, err
 	}
 
-	// An operator may have renamed the begun image, and given its name to another one.
+	// begun is the conflict image that was created earlier, if any. Its ID is compared too, because an operator may have
+	// renamed it, and given its name to another image.
 	begun, _ := ops.FindImage(cfg.Store, created.Name)
 	reusable := cc.canSaveIn(begun, target.Size) && begun.ID() == created.Image
 	if !reusable {

@@ -88,7 +88,8 @@ func (c *Copier) Copy(ctx context.Context, r api.ImageCopyRequest) (api.ClonedIm
 		return api.ClonedImage{Job: &jobs[i]}, nil
 	}
 
-	if err := c.cfg.Ops.AwaitSettled(ctx); err != nil { // a job that has just ended has renamed its image
+	// A job that has just ended has journaled its image's final name. Wait until the store shows that name.
+	if err := c.cfg.Ops.AwaitSettled(ctx); err != nil {
 		return api.ClonedImage{}, err
 	}
 	if image, ok := c.cfg.Copy.Store.Lookup(r.Image); ok {
@@ -127,7 +128,7 @@ func (c *Copier) start(r api.ImageCopyRequest) (api.Job, error) {
 	described := api.Job{
 		ID: one.job, Name: dir.Name.Join(r.Image), Image: r.Image, Type: events.JobClone, Source: r.From.Name, Bandwidth: r.Bandwidth,
 	}
-	rule := job.Rule{Credit: job.TimerSlack} // the writer makes it yield
+	rule := job.Rule{Credit: job.TimerSlack} // without Busy, because the journal's writer makes the job yield to guests
 	work := func(ctx, open context.Context, run *job.Run) error { return c.run(ctx, open, one, run.Meter) }
 	run, err := c.cfg.Jobs.Start(described, rule, work)
 	if err != nil {
@@ -151,7 +152,8 @@ func (c *Copier) run(ctx, open context.Context, one *clone, m *job.Meter) error 
 	return err
 }
 
-// build measures the source, and makes the image.
+// build creates the new image and copies the source into it. It first adds up the bytes to copy, so that m can show the
+// job's progress. ctx and open are as for [Copier.run].
 func (c *Copier) build(ctx, open context.Context, one *clone, m *job.Meter) error {
 	from := source{CopySource: *one.From, nc: c.cfg.Copy.Dir.Service.Bus.Conn(), timeout: c.cfg.SourceTimeout}
 	err := from.eachPiece(ctx, func(piece api.ByteRange) error {
@@ -182,7 +184,8 @@ func (c *Copier) RemoveLeftovers(ctx context.Context) {
 	}
 }
 
-// removeUntilGone returns when there are no leftovers, or when ctx ends.
+// removeUntilGone removes the images of unfinished clones, and retries with a backoff until none is left or ctx ends.
+// It removes nothing while another site may have been promoted, because a new entry could then cause a split brain.
 func (c *Copier) removeUntilGone(ctx context.Context) {
 	backoff := wait.Backoff{First: time.Second, Max: time.Minute}
 	for {
@@ -219,11 +222,15 @@ func (c *Copier) removeUnfinished(ctx context.Context) error {
 func (c *Copier) leftovers(ctx context.Context) (names []string, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err := c.cfg.Ops.AwaitSettled(ctx); err != nil { // under mu: no job that has ended can have a rename to come
+	// A job that has just ended has journaled its image's final name, but the store may not show it yet. Wait for that,
+	// or the image would count as a leftover. mu is held so that no further job ends in the meantime.
+	if err := c.cfg.Ops.AwaitSettled(ctx); err != nil {
 		return nil, err
 	}
 	st := c.cfg.Copy.Store
-	images := st.Images() // first: a job records the UUID of its image before the image exists
+	// List the images before reading the jobs' UUIDs. A job records the UUID before its image exists, so the UUID of
+	// every listed image that is being filled is then known.
+	images := st.Images()
 	filling := make(map[string]bool, len(c.running))
 	for _, one := range c.running {
 		if uuid := one.uuid.Load(); uuid != nil {

@@ -77,7 +77,8 @@ func (s source) Send(ctx context.Context, call api.Call) error {
 		Attempt: wait.Backoff{First: attemptTimeout, Max: attemptTimeout},
 		Also:    func(err error) bool { return !slices.Contains(final, fault.CodeOf(err)) },
 	}
-	host := api.ToHost(s.nc, events.DirectoryID(events.Token(string(s.Directory)))) // a wildcard would reach every directory
+	// The ID becomes part of a NATS subject. Token keeps it from being a wildcard, which would reach every directory.
+	host := api.ToHost(s.nc, events.DirectoryID(events.Token(string(s.Directory))))
 	switch err := retry.To(host).Send(ctx, call); {
 	case fault.CodeOf(err) == fault.NotFound:
 		return fault.New(fault.NotFound, "%s was removed before it was read to its end", s.Name)

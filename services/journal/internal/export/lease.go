@@ -56,7 +56,9 @@ func (e leased) Bitmaps(ctx context.Context) []nbd.Bitmap {
 	return bitmaps
 }
 
-// Flush implements [nbd.Device]. It needs the lease, because a flush with nothing outstanding does not reach the log.
+// Flush implements [nbd.Device]. It succeeds only under a valid lease. The log rejects the writes of a replaced owner,
+// but a flush with no outstanding writes never reaches the log, so only the lease shows that this node still owns the
+// directory.
 func (e leased) Flush(ctx context.Context, done func(error)) {
 	e.Device.Flush(ctx, func(err error) {
 		if err != nil || e.lease.Good() {

@@ -180,7 +180,8 @@ func (s *Session) checkIntact() error {
 	return nil
 }
 
-// Write implements [nbd.Device]. A write that exceeds one entry becomes a run, which takes effect atomically.
+// Write implements [nbd.Device]. A write that exceeds one entry becomes a run, which takes effect atomically. While
+// there is no quorum, the write is parked: it is submitted later, so that the session can go on serving reads.
 func (s *Session) Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
 	if err := s.beginChange(ctx, fua); err != nil {
 		s.toClient(done)(err)
@@ -207,7 +208,8 @@ func (s *Session) write(ctx context.Context, p []byte, off uint64, fua bool, don
 	s.writer.Write(ctx, s.image, off, p, fua, done)
 }
 
-// Zero implements [nbd.Device]. A range that exceeds one entry becomes a run, which takes effect atomically.
+// Zero implements [nbd.Device]. A range that exceeds one entry becomes a run, which takes effect atomically. Without a
+// quorum the request is parked, as in [Session.Write].
 func (s *Session) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
 	if err := s.beginChange(ctx, z.FUA); err != nil {
 		s.toClient(done)(err)
@@ -225,7 +227,8 @@ func (s *Session) zero(ctx context.Context, z nbd.ZeroRequest, done func(error))
 	parts := writer.SplitZero(s.image, z.Offset, z.Length, !z.NoHole, z.FUA)
 	done = s.trackChange(ctx, z.FUA, s.toClient(done))
 	s.writer.SubmitRun(ctx, parts, func(err error) {
-		if z.Trim && errors.Is(err, writer.ErrBeyondEnd) { // ENOSPC is only for writes beyond the end
+		// A trim beyond the image's end is reported as an invalid request, because NBD uses ENOSPC only for writes there.
+		if z.Trim && errors.Is(err, writer.ErrBeyondEnd) {
 			err = fault.New(fault.Usage, "%w", err)
 		}
 		done(err)
@@ -247,6 +250,7 @@ func (s *Session) Flush(ctx context.Context, done func(error)) {
 		done(err)
 		return
 	}
+	// With synchronous mirroring, Hold delays done until another site has confirmed the flush too.
 	s.writer.WhenFlushed(s.sync.Hold(ctx, done))
 }
 
@@ -254,8 +258,11 @@ func (s *Session) Flush(ctx context.Context, done func(error)) {
 // session has written and the directory is mirrored synchronously, another site has also confirmed the changes, unless
 // flushes have stopped waiting for that site.
 func (s *Session) Close(ctx context.Context) error {
-	s.release(nbd.Disconnected(ctx)) // first: the client has gone, and its script's next command may need the image closed
+	// Release the image before the waits below. The client has gone, and a script's next command may need the image
+	// closed.
+	s.release(nbd.Disconnected(ctx))
 	if s.wrote.Load() {
+		// The entry that notes the client's last flush normally waits for the next change, and now none may come.
 		s.writer.LogMarker()
 	}
 	if err := s.copy.Applier.Sync(ctx); err != nil || !s.wrote.Load() {
@@ -331,7 +338,8 @@ func (s *Session) DiscardAll(ctx context.Context) error {
 // given group, and eachAllocated waits for them before it returns. It stops early once one has failed. Objects that
 // were never written are skipped without any work.
 func (s *Session) eachAllocated(ctx context.Context, f func(offset, end uint64, changes *writer.Group) error) (err error) {
-	if err := s.copy.Applier.Drain(ctx); err != nil { // staged writes are in no object yet
+	// Wait for the applier first. The loop reads the store's objects, which lack the writes that are not applied yet.
+	if err := s.copy.Applier.Drain(ctx); err != nil {
 		return err
 	}
 	var changes writer.Group
@@ -402,6 +410,7 @@ func (w *RangeWriter) Write(ctx context.Context, image string, offset uint64, da
 	}
 	defer s.Release()
 	done := make(chan error, 1)
+	// True sets FUA, so the write completes only when it is flushed.
 	s.Write(ctx, data, offset, true, func(err error) { done <- err })
 	return <-done
 }
@@ -418,6 +427,7 @@ func (w *RangeWriter) openRange(ctx context.Context, name string, offset, length
 	if size := image.Size(); offset > size || length > size-offset {
 		return nil, fault.New(fault.Usage, "%d bytes at %d do not lie in image %q of %d bytes", length, offset, name, size)
 	}
+	// False opens the session for writing, and not read-only.
 	s, err := w.open(ctx, image, name, false)
 	if err != nil {
 		return nil, err
@@ -432,7 +442,8 @@ func (w *RangeWriter) openRange(ctx context.Context, name string, offset, length
 
 // Compare writes r.Data if the range contains r.Compare. It returns when the write is logged.
 func (w *RangeWriter) Compare(ctx context.Context, r api.ImageCompareRequest) error {
-	most := min(events.ComparedMax, w.payloadBytes/2) // the entry carries both
+	// The limit is half a payload, because one entry carries both r.Compare and r.Data.
+	most := min(events.ComparedMax, w.payloadBytes/2)
 	if len(r.Data) == 0 || len(r.Data) > most || len(r.Compare) != len(r.Data) {
 		return fault.New(fault.Usage, "compare and data have the same 1 to %d bytes, not %d and %d", most, len(r.Compare), len(r.Data))
 	}
@@ -441,7 +452,9 @@ func (w *RangeWriter) Compare(ctx context.Context, r api.ImageCompareRequest) er
 		return err
 	}
 	defer s.Release()
-	return s.Repairs.Read(ctx, func() error { // the writer is not paused during a repair
+	// If the comparison meets a damaged block, Repairs.Read has it repaired and tries again. The writer is not paused
+	// during that repair.
+	return s.Repairs.Read(ctx, func() error {
 		done := make(chan error, 1)
 		s.writer.CompareAndWrite(ctx, s.image, r.Offset, r.Compare, r.Data, func(err error) { done <- err })
 		return <-done

@@ -107,12 +107,13 @@ func (u *Unclosed) Restore() {
 			u.vanished[image] = true
 		}
 	}
-	for image, vanished := range u.vanished { // it also has the images with writers
+	// u.vanished has a key for each image that needs a mark, also for one that only has a present writer.
+	for image, vanished := range u.vanished {
 		u.set(image, 0, vanished)
 	}
 }
 
-// marked returns the images whose marks are in the folder.
+// marked returns the images that have a mark, the empty file in u.folder that records a present or vanished writer.
 func (u *Unclosed) marked() (images []events.ImageID) {
 	names, _ := u.fs.ReadDir(u.folder) // a later call finds what this one misses
 	for _, name := range names {
@@ -158,7 +159,8 @@ func (u *Unclosed) set(image events.ImageID, writers int, vanished bool) {
 	marked, err := u.fs.Exists(u.path(image))
 	switch {
 	case marked && !wanted:
-		err = u.fs.Remove(u.path(image)) // no sync: a mark that returns only prevents a freeze
+		// The removal is not synced. If a crash brings the mark back, the only harm is that a freeze is refused.
+		err = u.fs.Remove(u.path(image))
 	case wanted && !marked:
 		var file vfs.File
 		if file, err = u.fs.Create(u.path(image)); err == nil {

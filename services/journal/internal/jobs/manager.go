@@ -73,7 +73,9 @@ func (m *Manager) API() host.Jobs {
 func (m *Manager) Run(ctx context.Context) error {
 	var working sync.WaitGroup
 	defer working.Wait()
-	if _, err := m.dir.CopyJobs(ctx); err != nil && ctx.Err() == nil { // the next listing retries
+	// CopyJobs is called for its side effect: it records the end of a sync or verification that the promotion has
+	// interrupted. If that fails, the next listing of jobs tries again.
+	if _, err := m.dir.CopyJobs(ctx); err != nil && ctx.Err() == nil {
 		m.dir.Log.Warn("a job that the promotion may have interrupted could not be ended yet", "error", err)
 	}
 
@@ -96,7 +98,8 @@ func (m *Manager) Run(ctx context.Context) error {
 		m.mu.Unlock()
 		if !wait.Receive(ctx, changed) {
 			all, _ = m.store.Jobs().All()
-			publisher.publish(all) // a client may have seen the latest step already
+			// ctx has ended. A client may already have seen a job's latest step, so that step still gets its event.
+			publisher.publish(all)
 			return nil
 		}
 	}
@@ -167,7 +170,7 @@ func (m *Manager) blockingJob(image events.ImageID) (store.Job, bool) {
 		commitsIntoImage := j.Open() && j.Ending == "" && j.Parent == image
 		return j.Restores() || commitsIntoImage
 	}
-	// Look at the starting job first: it is cleared only once the store shows the job.
+	// m.starting is cleared only once the store shows the job. So look there first, or a job could be missed in both.
 	if job := m.starting.Load(); job != nil && blocks(*job) {
 		return *job, true
 	}
@@ -229,8 +232,11 @@ func (m *Manager) applyVerb(ctx context.Context, shown api.Job, r api.JobVerbReq
 }
 
 // verbEvent returns the event to journal for an operator's command other than pivot. The caller has checked that the
-// job accepts the command. How a cancel ends the job depends on whether the job is an active commit that is already
-// ready, so that the parent image shows the clone's content.
+// job accepts the command.
+//
+// A cancel normally changes no image. The exception is an active commit (of a clone into its parent image) that is
+// already ready. The parent then keeps the clone's content as of the cancel or, with r.Force, as of the moment when the
+// job became ready.
 func verbEvent(job store.Job, r api.JobVerbRequest) events.Event {
 	if r.Verb == events.JobCancel {
 		switch {

@@ -79,7 +79,7 @@ func (w *worker) restoreTo(ctx context.Context, position events.Position) (err e
 
 	undoing := position == w.id
 	suffix := beforeRestoreSuffix
-	if undoing { // the names with the other suffix may be taken
+	if undoing { // the restore that is being undone may have used the names with beforeRestoreSuffix
 		suffix = ".undone-restore-"
 	}
 	if err := w.logIntents(ctx, planClearing(current, past, excluded, suffix+w.id.String())...); err != nil {
@@ -165,6 +165,7 @@ func planClearing(
 // cancelled.
 func (w *worker) logIntents(ctx context.Context, intents ...events.Event) error {
 	for _, intent := range intents {
+		// An intent moves no bytes, but it must wait while the job is paused.
 		if err := w.meter.Admit(ctx, 0); err != nil {
 			return err
 		}
@@ -179,8 +180,9 @@ func (w *worker) logIntents(ctx context.Context, intents ...events.Event) error 
 // directory's state at the time to restore.
 func (w *worker) restoreImage(ctx context.Context, fork *store.Fork, past store.ForkedImage) error {
 	if _, err := w.store.Check(past.Restored); err != nil {
-		// Assume that the parent snapshot is gone, or now the image's own, and restore without the link to it. The layer
-		// still has the data. Any other error recurs below.
+		// The likely cause is that the image was a clone, and its parent snapshot is gone or belongs to the image itself
+		// by now. So restore the image without the link to that snapshot. The layer still has the data. If the cause is
+		// another, logIntents fails with it below.
 		past.Restored.Parent = 0
 	}
 	if err := w.logIntents(ctx, past.Restored); err != nil {
@@ -197,6 +199,7 @@ func (w *worker) restoreImage(ctx context.Context, fork *store.Fork, past store.
 		if err != nil || changes.Failed() {
 			return cmp.Or(err, changes.Wait())
 		}
+		// Replayed tells the writer that these changes are no sign of a running guest (see [writer.Latch]).
 		for i := range parts {
 			parts[i].Replayed = true
 		}

@@ -38,7 +38,8 @@ func (m *Manager) onImage(
 	}
 	isolation := ops.Shared
 	if what == events.JobActiveCommit {
-		isolation = ops.Exclusive // writes to the parent are visible only once they are applied
+		// The plan checks whether the parent was written, and the store shows a write only once it is applied.
+		isolation = ops.Exclusive
 	}
 
 	plan := func() (store.Job, error) {
@@ -197,6 +198,7 @@ func (m *Manager) planActiveCommit(job *store.Job, clone *store.Image, r api.Com
 
 	err := cmp.Or(
 		m.CheckNoJob(events.JobActiveCommit, parentID),
+		// This refuses a quarantined parent. Nothing is flattened: the event only names the image to check.
 		m.cfg.Checks.Intact(events.ImageFlattened{Image: parentID}),
 		m.cfg.Local.CheckMirrored(clone),
 		m.cfg.Local.CheckMirrored(parent),
@@ -226,6 +228,7 @@ func (m *Manager) readyEvent(job store.Job) (events.Event, error) {
 		e.Keep = "before-commit-" + job.ID().String()
 		e.Snapshot = m.store.NextSnapshotID()
 	}
+	// Nothing is flattened: these events only name the images to check for a quarantine.
 	cloneErr := m.cfg.Checks.Intact(events.ImageFlattened{Image: clone.ID()})
 	parentErr := m.cfg.Checks.Intact(events.ImageFlattened{Image: parent.ID()})
 	return e, cmp.Or(cloneErr, parentErr)

@@ -136,7 +136,7 @@ func (w *worker) updateProgress(job store.Job) {
 			w.meter.Reset(w.meter.Progress())
 			return
 		}
-	case job.Ending != "": // decided otherwise: only merging can remain
+	case job.Ending != "": // the job has any other ending, after which only the merging of layers can remain
 		left = c.ToMerge(job.Intent.Image)
 	case job.Intent.Type == events.JobFlatten:
 		left = c.ToPull(job.Intent.Image)
@@ -195,7 +195,7 @@ func (w *worker) copyAll(ctx context.Context, stepMin uint64, step func(most uin
 			return bytes, err
 		})
 		if err == nil && more && time.Since(checkpointed) >= checkpointInterval {
-			_, err = w.store.Checkpoint(ctx) // this work appends no entry that would trigger one
+			_, err = w.store.Checkpoint(ctx) // the copying journals nothing, so it triggers no checkpoint by itself
 			checkpointed = time.Now()
 		}
 		if fault.CodeOf(err) == fault.NotReady && w.cfg.Writer.Accepting() {
@@ -213,7 +213,8 @@ func (w *worker) finalize(ctx context.Context, job store.Job) error {
 	committed := job.Ending == events.JobCompleted && job.Intent.Type == events.JobCommit
 	pivotedWithDelete := job.Ending == events.JobPivoted && job.Intent.Delete
 	switch {
-	case job.Intent.Type == events.JobRestore && job.Ending != events.JobCompleted: // undo it
+	case job.Intent.Type == events.JobRestore && job.Ending != events.JobCompleted:
+		// Undo the restore. The job's ID is also the position of the restore point that was set before it began.
 		err := w.restoreTo(ctx, job.ID())
 		if errors.Is(err, store.ErrNoRestorePoint) || fault.CodeOf(err) == fault.NotFound {
 			undoErr := err

@@ -134,7 +134,8 @@ func (c *Checks) NotInUse(intent events.Event) error {
 		}
 		return false
 	}
-	if e, ok := intent.(events.ImageResized); ok { // the node's own sessions get an error beyond the new end
+	// Only holds prevent a shrinking. The node's own NBD sessions do not: they get an error beyond the new end.
+	if e, ok := intent.(events.ImageResized); ok {
 		image, exists := c.store.Image(e.Image)
 		return c.NotHeld(func(k SessionKey) bool {
 			shrinks := exists && e.Size < image.Size()
@@ -150,7 +151,8 @@ func (c *Checks) NotInUse(intent events.Event) error {
 	return nil
 }
 
-// NotHeld returns an error if a gateway or a program has a hold that matches uses, even if that client is away.
+// NotHeld returns an error if a gateway or a program has a hold for which the function uses returns true. The hold of a
+// disconnected client counts too.
 func (c *Checks) NotHeld(uses func(SessionKey) bool) error {
 	holders := c.store.Clients().Holds(func(h clienttable.Hold) bool {
 		return uses(SessionKey{Image: h.Image, Snapshot: h.Snapshot, ReadOnly: h.Mode == events.Reading})
@@ -158,7 +160,7 @@ func (c *Checks) NotHeld(uses func(SessionKey) bool) error {
 	if len(holders) == 0 {
 		return nil
 	}
-	// The message names the eviction last, because that takes the disks from a guest that runs.
+	// The message offers the client's eviction only as a last resort, because a running guest would lose its disks.
 	h := holders[0]
 	return fault.New(fault.Busy, "client %v (%s) has %s open: shut down the guest that uses it, or stop the program; "+
 		"only if the client is gone or hangs, end its right with `%s`",
@@ -179,7 +181,8 @@ func (c *Checks) checkSharable(intent events.Event) error {
 	return c.copy.Dir.RequireRevision(events.RevisionShared, "the feature "+events.FeatureShared)
 }
 
-// FindSubject returns the image of a subject, and the subject's name.
+// FindSubject looks up s, the image or snapshot that a client's hold or request refers to. It returns the image, and
+// the full name of that image or snapshot.
 func FindSubject(c *host.Copy, s clienttable.Subject) (*store.Image, events.ImageName, error) {
 	image, ok := c.Store.Image(s.Image)
 	if !ok {

@@ -113,7 +113,7 @@ func (o *Images) Create(ctx context.Context, r api.ImageCreateRequest) error {
 	return o.CreateAs(ctx, r, func(string) string { return r.Image })
 }
 
-// CreateAs is [Images.Create] under another name, which may depend on the new image's UUID.
+// CreateAs is like [Images.Create], but the image gets the name that nameFor returns for the new image's UUID.
 func (o *Images) CreateAs(ctx context.Context, r api.ImageCreateRequest, nameFor func(uuid string) string) error {
 	r.ObjectSize = cmp.Or(r.ObjectSize, store.ObjectSizeDefault)
 	if err := api.CheckImage(r.Image, r.Size, r.ObjectSize); err != nil {
@@ -305,7 +305,8 @@ func (o *Images) SetMetadata(ctx context.Context, r api.MetadataRequest) error {
 			return err
 		}
 	}
-	op := Operation{Isolation: Shared, Frees: r.Key == volumeimage.KeyOwnsDirectory} // a step of a volume's deletion
+	// The deletion of a volume sets this key, and must work on a full disk. So that may use the reserve of space (Frees).
+	op := Operation{Isolation: Shared, Frees: r.Key == volumeimage.KeyOwnsDirectory}
 	return o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.MetadataSet{Image: image.ID(), Key: r.Key, Value: r.Value}, nil
 	})

@@ -51,7 +51,8 @@ func (r *Runner) Import(ctx context.Context, entries []api.ImportEntry, cfg Impo
 	return i.reply(), nil
 }
 
-// run pauses the writer and executes the entries, up to the first that fails. The caller holds the operation lock.
+// run pauses the writer and executes the entries, up to the first that fails. Such a failure is not returned, but
+// stored in i.results. The caller holds the operation lock.
 func (i *importer) run(ctx context.Context, entries []api.ImportEntry) error {
 	if err := i.Check(); err != nil {
 		return err
@@ -92,7 +93,8 @@ func (i *importer) reply() api.JournalImportReply {
 	return reply
 }
 
-// execute executes one event. A change of data completes asynchronously; see pending.
+// execute executes one event, and stores its outcome in result. A change of data is only submitted, so its outcome is
+// known only after i.pending.Wait has returned.
 func (i *importer) execute(ctx context.Context, result *importResult, e api.ImportEntry) {
 	entry, err := events.DecodeEntry(e.Entry)
 	if err != nil {
@@ -126,7 +128,7 @@ func (i *importer) change(ctx context.Context, result *importResult, name string
 		i.finish(result, err)
 		return
 	}
-	// A client with the right to write relies on being the only writer.
+	// A client with the right to write relies on being the only writer, so the change is refused if there is one.
 	writers := i.copy.Store.Clients().Holds(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= events.Writing })
 	err = i.Local.CheckMirrored(image)
 	if len(writers) > 0 {
@@ -171,10 +173,11 @@ func (i *importer) compare(ctx context.Context, image *store.Image, e events.Com
 }
 
 // executeOperation executes an operation that was exported from another journal. ignored is true if the operation is
-// skipped, because its effect is already present or because it changes the feature local.
+// skipped, because its effect is already present or because it switches an image between local and mirrored.
 func (i *importer) executeOperation(e api.ImportEntry, intent events.Event) (ignored bool, err error) {
 	if e, ok := intent.(events.FeatureChanged); ok && e.Feature == events.FeatureLocal {
-		return true, nil // the surrounding entries move the content, and need a mirrored image
+		// The entries around this one carry the image's content, and they can be imported only into a mirrored image.
+		return true, nil
 	}
 	isolation := isolationOf(intent)
 	if isolation == 0 {

@@ -136,7 +136,7 @@ func (r *Runner) inUse(snapshot events.Position) error {
 // SetAllow replaces Hooks.Allow, which lets tests intercept intents. No operation may be running.
 func (r *Runner) SetAllow(allow func(intent events.Event) error) { r.hooks.Allow = allow }
 
-// Run executes an operation under the lock. It returns when the operation is safe and, unless it is Ordered, applied.
+// Run executes an operation under the lock. It returns when the operation is durable and, unless it is Ordered, applied.
 // If ctx ends first, an operation that has begun continues. An invalid intent gets the error of [store.Store.Check].
 //
 // The removal of a volume's image or of a deleted volume's snapshot is followed by further operations; see volumes.go.
@@ -155,7 +155,9 @@ func (r *Runner) Run(ctx context.Context, op Operation) (Outcome, error) {
 	out, err := r.run(ctx, op)
 	switch {
 	case err != nil:
-	case op.Client != nil, op.Recovers, op.OfJob: // a further operation could wait for that recovery or job
+	case op.Client != nil, op.Recovers, op.OfJob:
+		// op may be part of a recovery or of a job. No further operation follows, because it could have to wait for that
+		// same recovery or job to end.
 	case deletedVolume != 0:
 		r.freeDeletedVolume(r.ctx, deletedVolume)
 	case volumeIsRemoved:
@@ -241,7 +243,8 @@ func (r *Runner) WithLock(ctx context.Context, f func(context.Context) error) er
 	return fault.New(fault.Timeout, "the operation continues in the background: %w", ctx.Err())
 }
 
-// acquireLock waits for the operation lock, or fails at once if the queue is full. leave releases the lock.
+// acquireLock waits for the operation lock, and returns the function that releases it. It fails at once if too many
+// callers are waiting already.
 func (r *Runner) acquireLock(ctx context.Context) (leave func(), err error) {
 	select {
 	case r.queue <- struct{}{}:
@@ -297,7 +300,9 @@ func (r *Runner) Execute(op Operation) (Outcome, error) {
 		}
 	}
 
-	if op.Destroys { // before the pause, because the sync can take long
+	// If the operation removes data that a replay of earlier entries needs, a checkpoint must cover those entries first.
+	// It is taken before the writer is paused, because it can take long.
+	if op.Destroys {
 		if _, err := r.copy.Applier.Commit(r.ctx); err != nil {
 			return Outcome{}, err
 		}
@@ -455,7 +460,7 @@ func (r *Runner) logFailureLater(started events.Position, err error) {
 	}
 }
 
-// logFailure journals an operation's failure, and returns when that is safe. It retries while the log is full.
+// logFailure journals an operation's failure, and returns when that entry is durable. It retries while the log is full.
 func (r *Runner) logFailure(started events.Position, cause error) {
 	for r.ctx.Err() == nil {
 		if _, err := r.writer.LogSafe(failureEntry(started, cause)); !errors.Is(err, bus.ErrFull) {

@@ -69,7 +69,7 @@ func (r *Runner) nextRemoval(id events.ImageID) (events.Event, error) {
 	}
 	var next events.Event = events.ImageRemoved{Image: id}
 	for _, s := range image.Snapshots() {
-		// A snapshot that is in use is removed later, which leads here again.
+		// An automatic snapshot that is in use stays for now. Its later removal leads to this check again.
 		if s.Protected || !volumeimage.IsAutomatic(s.Name, s.Group, ofTree) || r.inUse(s.Position) != nil {
 			return nil, errNothingToFree
 		}
@@ -82,7 +82,8 @@ func (r *Runner) nextRemoval(id events.ImageID) (events.Event, error) {
 	return next, r.hooks.Allow(events.ImageRemoved{Image: id})
 }
 
-// removesVolume reports whether an intent removes the image of a volume that no driver has deleted.
+// removesVolume reports whether an intent removes the image of a storage driver's volume, although the driver has not
+// deleted that volume.
 func removesVolume(st *store.Store, intent events.Event) bool {
 	e, ok := intent.(events.ImageRemoved)
 	if !ok {

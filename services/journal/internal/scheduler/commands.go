@@ -40,7 +40,8 @@ func (s *Scheduler) Create(ctx context.Context, r api.ScheduleCreateRequest) (ap
 
 // Run serves [api.ScheduleRun]: it takes a snapshot now, and prunes. The schedule's times stay as they are.
 func (s *Scheduler) Run(ctx context.Context, r api.ScheduleRequest) (api.ScheduleResult, error) {
-	one, err := s.find(r.Name) // before any lease is recalled
+	// Check the name first, so that a wrong name does not make the operation below recall the clients' leases.
+	one, err := s.find(r.Name)
 	if err != nil {
 		if b := s.cfg.Backups; b.HasBackupOnly(r.Name) {
 			return b.RunBackupOnly(ctx, r)
@@ -84,7 +85,8 @@ func (s *Scheduler) Remove(ctx context.Context, r api.ScheduleRequest) error {
 		}
 		return events.ScheduleRemoved{Name: r.Name}, err
 	}
-	// Check the name before an older copy can object to the command, because it may be that of a schedule of the site.
+	// Check the name first. It may belong to a schedule that the site keeps, and not this directory. The caller must learn
+	// that, even if s.command would fail because a copy runs a release without schedules.
 	if _, err := intend(); err != nil {
 		return err
 	}
@@ -113,7 +115,8 @@ func (s *Scheduler) command(ctx context.Context, dryRun bool, op ops.Operation) 
 		}
 		return cmp.Or(s.checkRevision(), s.check(intent))
 	}
-	// An operation that has begun outlasts its request. The rounds must see its effect even then.
+	// An operation that has begun continues after its request is cancelled. The caller's Wake may then come too early, so
+	// wake the scheduler again once the operation is applied.
 	op.OnEnd = func() {
 		if s.cfg.Ops.AwaitSettled(s.cfg.Ops.Context()) == nil && ctx.Err() != nil {
 			s.Wake()
@@ -137,7 +140,7 @@ func (s *Scheduler) finish(ctx context.Context, one store.Schedule, dryRun bool,
 		expiredBackups, lastOf, err = s.cfg.Backups.Preview(ctx, backup.Plan{Name: one.Name, Settings: one.Settings}, ran.Due)
 	default:
 		s.cfg.Backups.Wake()
-		pruned, err = s.prune(ctx, one, calendar.Zone()) // a round does what is left
+		pruned, err = s.prune(ctx, one, calendar.Zone()) // the scheduler's next round removes any that are left
 	}
 
 	out := api.ScheduleResult{
@@ -149,7 +152,7 @@ func (s *Scheduler) finish(ctx context.Context, one store.Schedule, dryRun bool,
 	}
 	out.RemovedBackups = expiredBackups
 	out.LastBackupOf = lastOf
-	// Show the error of this command, which is done nevertheless, instead of that of the last round.
+	// describe has filled in the error of the scheduler's last round. Replace it with the error from above, if any.
 	out.Overdue = false
 	out.Error = ""
 	out.Diagnosis = nil

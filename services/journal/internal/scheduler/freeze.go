@@ -18,7 +18,8 @@ import (
 func (s *Scheduler) logFrozen(ctx context.Context, name string, at time.Time, op ops.Operation, ran *events.ScheduleRan) error {
 	s.freezing.Add(1)
 	defer s.freezing.Add(-1)
-	planned, _ := s.runIntent(name, at, false) // Begin and op report what is wrong with it
+	// Only the snapshot's name is needed here. If the snapshot cannot be taken, Begin and op report that below.
+	planned, _ := s.runIntent(name, at, false)
 	frozen, freezeErr := s.cfg.Freezes.Begin(ctx, api.SnapRequest{Snapshot: planned.Name})
 	if err := s.logSafe(ctx, op); err != nil {
 		if frozen != nil {

@@ -36,7 +36,8 @@ func (s *Scheduler) log(ctx context.Context, op ops.Operation) error {
 	return s.cfg.Ops.AwaitSettled(ctx)
 }
 
-// logSafe is log, but waits only until the operation is safe.
+// logSafe runs an operation like [Scheduler.log], but returns as soon as the operation is durable in the journal. The
+// store may not show its effect yet.
 func (s *Scheduler) logSafe(ctx context.Context, op ops.Operation) error {
 	if err := s.checkRevision(); err != nil {
 		return err

@@ -200,7 +200,9 @@ func (s *syncState) advance(now time.Time) (due []pendingFlush) {
 		s.degrade(now)
 	}
 
-	if s.phase == degraded { // complete the held flushes, and keep only a probe
+	// No flush waits while degraded. Only a probe stays pending: it has no callback, and measures the other site's
+	// delay.
+	if s.phase == degraded {
 		for _, f := range s.take(func(f pendingFlush) bool { return f.done != nil }) {
 			due = append(due, f)
 			s.acknowledged = max(s.acknowledged, f.position)

@@ -117,7 +117,9 @@ func (t *Tracker) LoadSetting() <-chan struct{} {
 	if whenAway != "" && whenAway != events.AwayDegrade {
 		whenAway = events.AwayWait // a mode of a later version: choose the strictest
 	}
-	t.cfg.Urgency.Set(whenAway != "") // first, so that no flush after the mark below passes unheld
+	// Urgency also decides whether Hold holds flushes. It is set before the journal's end is read below. Otherwise a
+	// flush after that position could complete without waiting for the other site.
+	t.cfg.Urgency.Set(whenAway != "")
 	t.update(func(now time.Time) []pendingFlush {
 		return t.state.set(whenAway, t.cfg.Applier.Marks().Logged.Position, now)
 	})
@@ -135,7 +137,9 @@ func (t *Tracker) Run(ctx context.Context) error {
 	for {
 		changed := t.LoadSetting()
 		guaranteed := t.Guaranteed() != 0
-		if guaranteed != wasGuaranteed { // heads carry the guarantee, and an idle directory sends none by itself
+		// The replica learns of the guarantee from the heads (events.HeadAdvanced). An idle directory sends no heads, so
+		// it is woken when the guarantee begins or ends.
+		if guaranteed != wasGuaranteed {
 			wasGuaranteed = guaranteed
 			t.cfg.Dir.Wakeup.Notify()
 		}
@@ -212,6 +216,7 @@ func (t *Tracker) enqueue(done func(error)) {
 	case !held:
 		done(nil)
 	case ended:
+		// Run has already returned, so nothing would complete the flush. Fail it now.
 		t.end()
 	case first: // Run has to set its timer
 		wait.Wake(t.wake)
@@ -438,6 +443,7 @@ func (t *Tracker) Explain() string {
 	for _, f := range t.candidates() {
 		inContact := now.Sub(t.cfg.LastSeen(f.Client, now)) < t.cfg.AwayTimeout-time.Second/2
 		t.mu.Lock()
+		// The map has an entry for each follower that has ever sent a confirmation.
 		unfit, confirms := t.unfit[f.Client]
 		t.mu.Unlock()
 		all = append(all, "replica "+f.Client+" "+explainFollower(f, inContact, confirms, unfit))

@@ -160,6 +160,7 @@ func (w *Writer) CompareAndWrite(ctx context.Context, image *store.Image, offset
 	err := w.Pause() // afterwards all earlier changes are logged, and so visible to readers
 	if err == nil {
 		if err = Compare(image, offset, want); err == nil {
+			// A non-nil abort flag tells enqueueRun that this caller has paused the writer, so it must not wait for Resume.
 			err = w.enqueueRun([]Change{c}, size, new(atomic.Bool), done)
 		}
 		w.Resume()

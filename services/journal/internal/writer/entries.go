@@ -14,8 +14,8 @@ type LoggedEntry struct {
 	At       events.Instant
 }
 
-// LogSafe appends an entry that is not a change of data, and returns when it is safe. It ignores a pause, because the
-// caller may have paused the writer itself.
+// LogSafe appends an entry that is not a change of data, and returns when the entry is safe, which means that it
+// survives a power loss. It ignores a pause, because the caller may have paused the writer itself.
 func (w *Writer) LogSafe(e events.Entry) (LoggedEntry, error) {
 	var logged LoggedEntry
 	done := make(chan error, 1)
@@ -32,8 +32,9 @@ func (w *Writer) LogSafe(e events.Entry) (LoggedEntry, error) {
 	return logged, err
 }
 
-// LogPair appends an operation's start and finish with no entry between them, and returns when both are safe. After an
-// error, the start's position is zero unless the start was logged.
+// LogPair appends an operation's start and finish with no entry between them, and returns when both would survive a
+// power loss. finishOf builds the finish from the position of the start. After an error, the start's position is zero
+// unless the start was logged.
 func (w *Writer) LogPair(
 	start events.Entry, finishOf func(started events.Position) events.Entry,
 ) (started, finished LoggedEntry, err error) {
@@ -95,7 +96,9 @@ func (w *Writer) RecordFlush() error {
 	defer w.mu.Unlock()
 	m := &w.marker
 	m.flushed = true
-	w.gather.cancel() // the requests after a flush do not show how many the client keeps in flight
+	// The next batch normally waits for as many changes as the client is expected to have in flight. A flush makes that
+	// estimate unreliable, so the wait is cancelled.
+	w.gather.cancel()
 	if n := len(w.queue); n > 0 {
 		w.queue[n-1].forced = true
 		w.wake()
@@ -177,7 +180,8 @@ func (w *Writer) placeOverdue() time.Duration {
 	if left := w.deferredUntil.Sub(w.now()); left > 0 {
 		return left
 	}
-	_ = w.prepareTag(0) // the next change gets the same error
+	// prepareTag queues the deferred entries. Its error can be ignored, because the next change gets the same error.
+	_ = w.prepareTag(0)
 	return -1
 }
 
@@ -201,8 +205,8 @@ func (w *Writer) queueClaim(reason events.TagReason, above events.Tag, c complet
 	return nil
 }
 
-// ClaimNext claims the next tag that exceeds both the current tag and above, after all placed entries. It returns when
-// the claim is safe.
+// ClaimNext logs a claim after all entries that already have a position. The claimed tag is higher than both the
+// current tag and the parameter above. ClaimNext returns when the claim would survive a power loss.
 func (w *Writer) ClaimNext(reason events.TagReason, above events.Tag) error {
 	done := make(chan error, 1)
 	w.mu.Lock()

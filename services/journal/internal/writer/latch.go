@@ -44,8 +44,8 @@ func (s *Latch) Err() error {
 }
 
 // pass returns the error with which a change is refused if the latch is closed, as it is at a replaced primary, and
-// otherwise nil. ofGuest is set if a guest makes the change. The first such change marks an open latch as written,
-// after which it can no longer be closed.
+// otherwise nil. ofGuest is set if a guest makes the change. The first such change turns an armed latch into a written
+// one, which can no longer be closed.
 func (s *Latch) pass(ofGuest bool) error {
 	state := s.state.Load()
 	armed := state != nil && state.refusal == nil

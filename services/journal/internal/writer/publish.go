@@ -20,8 +20,9 @@ import (
 // FullRetryInterval is the time between attempts while the log or a disk is full.
 const FullRetryInterval = 200 * time.Millisecond
 
-// Run publishes batches until ctx has ended and the queue is empty, or an append fails. Later changes get [ErrClosed]
-// or the append's error. A full log only fails the unlogged changes; see [Writer.rewind].
+// Run publishes batches until ctx has ended and the queue is empty, or until an append fails. Changes that are
+// submitted afterwards get [ErrClosed] or the append's error. A full journal does not end Run. It only fails the
+// changes that are not logged yet; see [Writer.rewind].
 func (w *Writer) Run(ctx context.Context) error {
 	later := time.NewTimer(time.Hour)
 	defer later.Stop()
@@ -268,7 +269,8 @@ func (w *Writer) retryWhileFull(ctx context.Context, store func() error) error {
 	}
 }
 
-// append stores a batch's message, on condition that last is the log's last sequence.
+// append appends msg, the message of the batch b, to the journal, and returns its sequence. It fails unless the journal
+// still ends at the sequence last.
 func (w *Writer) append(ctx context.Context, b *openBatch, msg []byte, last uint64) (uint64, error) {
 	if err := w.log.CheckSpace(diskspace.Admitted, 0); err != nil {
 		return 0, err
@@ -304,7 +306,7 @@ func (w *Writer) Applied(m events.JournalMessage) {
 	buf := w.logged[0].buffer
 	w.logged[0] = sealedBatch{}
 	w.logged = w.logged[1:]
-	if testing.Testing() { // it hashes every write once more
+	if testing.Testing() { // only in tests, because the check hashes every write once more
 		w.checkUnchanged(b, buf)
 	}
 	w.buffers.put(buf)
@@ -443,6 +445,7 @@ func (w *Writer) rewind(ctx context.Context, err error, inFlight *openBatch) err
 	w.queue = nil
 	w.mu.Unlock()
 
+	// Release the reads that wait for the failed changes, or for the logged parts of a run that now stays incomplete.
 	w.undecided.drop(w.end.unseen)
 	w.end.unseen = 0
 	for _, b := range lost {
@@ -458,7 +461,8 @@ func (w *Writer) rewind(ctx context.Context, err error, inFlight *openBatch) err
 	w.tag = w.end.mark.Position.Tag()
 	w.next = w.end.mark.Position.Entry() + 1
 	w.cut = true
-	// A run's parts reserve memory until an entry follows, which may be waiting for that memory.
+	// The logged parts of an incomplete run keep their memory reserved until another entry follows. But the next change
+	// may be waiting for that very memory. So make sure that an entry follows, if only one that changes nothing.
 	if w.end.inRun && len(w.deferred) == 0 {
 		w.deferred = append(w.deferred, events.Entry{Event: events.Flushed{}})
 	}

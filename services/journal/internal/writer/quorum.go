@@ -209,9 +209,9 @@ type parkedQueue struct {
 	submits []func()
 }
 
-// Park holds back a change while there is no quorum, so that its session can go on serving reads. It calls submit in
-// another goroutine, after all functions that were parked before. change is the range that will be written. Other
-// sessions' reads of that range wait meanwhile.
+// Park holds back a change while there is no quorum, so that its session can go on serving reads. submit is the
+// function that submits the change. Park queues it, and another goroutine calls the queued functions in order. The
+// parameter change is the range that will be written. Other sessions' reads of that range wait meanwhile.
 func (w *Writer) Park(change Access, submit func()) {
 	p := &w.gate.parked
 	p.mu.Lock()

@@ -105,7 +105,8 @@ func (w *Writer) waitForSpace(ctx context.Context, u diskspace.Use, n int, arriv
 	timeout := time.Duration(w.fullTimeout.Load())
 	if waited >= min(fullReportDelay, timeout) {
 		w.onFull(full)
-		// Space may have returned meanwhile, and only the end of a shortage for data withdraws the report.
+		// The report is withdrawn only when a shortage for ordinary writes ends. So make sure that one is recorded,
+		// even if u is another use, or space has returned meanwhile.
 		w.spaceGate.block(diskspace.Data, n, now)
 	}
 	if waited >= timeout {
@@ -140,7 +141,8 @@ func (g *spaceGate) effectiveClass(u diskspace.Use) diskspace.Use {
 	return u
 }
 
-// block records that a change of n bytes is blocked, and returns when its class was first blocked.
+// block records that a change of n bytes with the use u has found no space. It returns when the present shortage for
+// that use began.
 func (g *spaceGate) block(u diskspace.Use, n int, now time.Time) time.Time {
 	g.mu.Lock()
 	defer g.mu.Unlock()

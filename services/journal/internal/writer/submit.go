@@ -39,7 +39,8 @@ func (w *Writer) enqueue(c *Change, size int, done func(error)) (direct *openBat
 	w.awaitUnpaused()
 	goesDirect := w.mayPublishDirect(size)
 	if goesDirect {
-		w.publisher = publisherSubmitter // so that placing it does not wake Run
+		// Become the publisher first, so that placing the change does not wake Run.
+		w.publisher = publisherSubmitter
 	}
 	if err = w.admit(c, 1); err == nil {
 		w.placeChange(c, events.Part{}, size, completion{done: done, durable: c.Durable})
@@ -90,7 +91,9 @@ func (w *Writer) SubmitParts(ctx context.Context, parts []Change, aborted *atomi
 		return
 	}
 	reserveMemory := w.applier.Reserve
-	if aborted != nil { // the changes that have reserved the memory are waiting for this caller
+	if aborted != nil {
+		// This caller has paused the writer. Other changes may have reserved all memory, and cannot release it during the
+		// pause, so waiting for them would deadlock.
 		reserveMemory = w.applier.ReserveAhead
 	}
 	if err := w.reserveChange(ctx, &parts[0], size, growth, reserveMemory); err != nil {

@@ -79,7 +79,8 @@ func (u *undecided) lastBefore(read Access) uint64 {
 	return 0
 }
 
-// isDecided reports whether the change with a number from lastBefore is decided. An error says why it never will be.
+// isDecided reports whether the outcome of a change is known. number is the change's number, as lastBefore returns it.
+// An error says why this writer will never know the outcome.
 func (u *undecided) isDecided(number uint64) (bool, error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -93,7 +94,9 @@ func (u *undecided) isDecided(number uint64) (bool, error) {
 // journal makes reads wait for queued changes. Readers see a run only after its last part, so if the batch ends inside
 // a run, its changes are counted in w.end.unseen and released later.
 func (w *Writer) decide(b *openBatch) {
-	if !w.gate.replicated { // after a direct publish, the next publisher may have w.end already
+	// Without replication, w.end must not even be read. Only the current publisher may use it, and a direct publish has
+	// handed publishing back before it gets here.
+	if !w.gate.replicated {
 		return
 	}
 	w.end.unseen += b.undecided

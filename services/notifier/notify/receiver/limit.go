@@ -84,9 +84,9 @@ func shorten(all []string, fits func(...string) bool) []string {
 	return with(shortenParagraph(all[0], func(first string) bool { return fits(with(first)...) }))
 }
 
-// shortenParagraph returns a version of a message's paragraph that fits accepts. It first cuts the lines of prose
-// shorter, and then leaves out lines from the end. A command is never cut. Because lines go only from the end, no
-// command remains without the commands that must run before it.
+// shortenParagraph shortens a message's paragraph until the function fits returns true for it. It first cuts the lines
+// of prose shorter, and then leaves out lines from the end. A command is never cut. Because lines go only from the end,
+// no command remains without the commands that must run before it.
 func shortenParagraph(paragraph string, fits func(string) bool) string {
 	lines := strings.Split(paragraph, "\n")
 	for n := len(lines); n > 0; n-- {
@@ -95,7 +95,8 @@ func shortenParagraph(paragraph string, fits func(string) bool) string {
 		case n == len(lines): // no line is left out yet
 		case isCommand(lines[n]):
 			kept = slices.Concat(kept, []string{commandLeftOut})
-		case isCommand(lines[n-1]): // the next line may say what the command gives up
+		case isCommand(lines[n-1]):
+			// Do not cut right after a command, because the next line may warn of what that command gives up.
 			continue
 		default:
 			kept = slices.Concat(kept, []string{paragraphsLeftOut})

@@ -114,7 +114,7 @@ func (m mailbox) options(ctx context.Context, auth smtp.Auth, authorities *x509.
 	switch {
 	case implicit:
 		port = "465"
-		policy = gomail.NoTLS
+		policy = gomail.NoTLS // no STARTTLS, because the dialer has set up TLS already
 		dial = (&tls.Dialer{Config: config}).DialContext
 	case hasLogin && isLoopback(m.url):
 		port = "587"

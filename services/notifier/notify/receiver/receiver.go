@@ -107,7 +107,7 @@ func Parse(raw string) ([]Receiver, error) {
 
 	u.Scheme = transport
 	if isChat {
-		if discordPath.MatchString(u.Path) {
+		if discordPath.MatchString(u.Path) { // Discord takes messages in Slack's format at the subpath /slack
 			u = u.JoinPath("slack")
 		}
 		return []Receiver{newReceiver(kind, u, "", endpoint{u}.slack)}, nil

@@ -135,6 +135,7 @@ func (c *Commands) findSnapshot(ctx context.Context, r api.CloneImageRequest) (*
 		return nil, err
 	}
 	content, err := api.ContentInfo.Call(ctx, c.host(d.Directory), api.ContentName{Image: name.Image, Snapshot: name.Snapshot})
+	// The host reports no object size for a conflict image or a removed image.
 	if err == nil && content.ObjectSize == 0 {
 		err = fault.New(fault.Usage, "%s is kept by one node only, and cannot be cloned: export it, and import that", name)
 	}
@@ -166,7 +167,7 @@ func (c *Commands) checkBuild(ctx context.Context, r api.CloneImageRequest, d ac
 		}
 		return findPrimary(st, name)
 	}
-	err := c.removeDirectory(ctx, r.To.DirectoryName, findUnbuilt, false)
+	err := c.removeDirectory(ctx, r.To.DirectoryName, findUnbuilt, false) // false: even if it has images
 	if err != nil {
 		return fmt.Errorf("%s; nor is it removed again: %w", why.Error(), err)
 	}

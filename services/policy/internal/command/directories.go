@@ -54,7 +54,8 @@ func (c *Commands) createPrimary(ctx context.Context, r events.DirectoryName,
 		if decision.Status == state.Associated {
 			return d.ClonedFrom != nil || !st.AwaitsCopies(d.ID, statelog.Now())
 		}
-		return decision.Stalled || decision.Wake > 0 // no node acquires it soon
+		// Stop waiting if no live node can host the directory, or if the next step is put off to a later time (Wake).
+		return decision.Stalled || decision.Wake > 0
 	})
 	c.stateLog.View(func(st *state.State) {
 		if st.Directories[d.ID] != nil { // unless it was removed meanwhile
@@ -362,6 +363,7 @@ func (c *Commands) isDisposableClone(ctx context.Context, d state.Directory, eve
 		return false, fault.New(fault.Busy, "the directory %s is open in %s, such as %s by %s: close them first",
 			d.Name, state.Plural(len(sessions), "NBD session", "NBD sessions"), sessions[0].Image, sessions[0].Client)
 	}
-	// A clone that no acquire has acknowledged and that no host answers for was never built.
+	// If allowed is false here, no node has acknowledged opening the clone. If the request to its host has failed too, the
+	// clone was never built, and so may be removed.
 	return allowed || err != nil, nil
 }

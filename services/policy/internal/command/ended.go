@@ -81,7 +81,8 @@ func (c *Commands) noticeEnd(ctx context.Context, name events.DirectoryName) err
 		return err
 	}
 
-	host, _ := c.remote.HostStatus(ctx, c.bus.Conn(), id, 0) // without the host's status, no site is asked
+	// The host gets a single attempt. If it does not answer, the primary's site is unknown, and EndAt asks no site.
+	host, _ := c.remote.HostStatus(ctx, c.bus.Conn(), id, 0)
 	end := c.remote.EndAt(ctx, cmp.Or(host.Primary, host.LastPrimary), name, host.History)
 	_, err = c.stateLog.Change(ctx, "end replica "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		d, err := findReplica(st, name)

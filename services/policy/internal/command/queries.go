@@ -39,7 +39,7 @@ func (c *Commands) poolList(ctx context.Context, _ api.Nothing) ([]api.Pool, err
 func (c *Commands) directoryList(ctx context.Context, r api.PoolFilter) ([]api.Directory, error) {
 	return statelog.QueryOrStale(ctx, c.stateLog, func(st *state.State, noQuorum bool) ([]api.Directory, error) {
 		all, err := st.DirectoryList(r.Pool, statelog.Now())
-		if r.Removed {
+		if r.Removed { // list instead the removed replicas whose copies are kept
 			all = st.KeptList(r.Pool, statelog.Now())
 		}
 		for i := range all {

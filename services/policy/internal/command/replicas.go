@@ -51,14 +51,14 @@ func (c *Commands) removeReplica(ctx context.Context, r api.Removal, name events
 		}
 	}
 	if !keep {
-		return c.removeDirectory(ctx, name, find, false)
+		return c.removeDirectory(ctx, name, find, false) // false: even if it has images
 	}
 	_, err = c.stateLog.Change(ctx, "remove replica "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		d, err := findRemovable(st, name, find)
 		if err != nil {
 			return nil, err
 		}
-		return d.Keep(true, statelog.Now()), nil
+		return d.Keep(true, statelog.Now()), nil // true: the replica counts as removed
 	})
 	return err
 }
@@ -107,7 +107,8 @@ func (c *Commands) restoreKept(ctx context.Context, name events.DirectoryName, f
 	}
 	var wanted string
 	if from != "" {
-		wanted, _ = c.remote.ResolveHistory(ctx, name, from) // no answer is no obstacle: that site may be the dead primary
+		// If that site does not answer, the check is skipped, because the site may be the primary that was lost.
+		wanted, _ = c.remote.ResolveHistory(ctx, name, from)
 	}
 	_, err = c.stateLog.Change(ctx, "restore replica "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		d := st.Kept(name)
@@ -119,7 +120,7 @@ func (c *Commands) restoreKept(ctx context.Context, name events.DirectoryName, f
 			return nil, fault.New(fault.Exists, "%s was a replica of another directory than that of site %s: %s", name, from, state.KeptText(name))
 		}
 		id = d.ID
-		return d.Keep(false, statelog.Now()), nil
+		return d.Keep(false, statelog.Now()), nil // false: the replica no longer counts as removed
 	})
 	return id, err
 }

@@ -49,7 +49,8 @@ func (c *Commands) mirrorPromote(ctx context.Context, r api.Promote) (api.Direct
 }
 
 // promoteForced makes a directory primary here without the consent of other sites. It turns an orderly promotion that
-// is in progress into a forced one. For replace, see [events.PromotionRequested].
+// is in progress into a forced one. If replace is true, the promotion's claim says that it replaces the previous
+// primary.
 func (c *Commands) promoteForced(ctx context.Context, name events.DirectoryName, replace bool) (api.Directory, error) {
 	return c.changeRole(ctx, name, events.Master, func(st *state.State, d *state.Directory) (events.Fact, error) {
 		if d.Intent.Role == events.Master {
@@ -78,7 +79,8 @@ func (c *Commands) mirrorDemote(ctx context.Context, r events.DirectoryName) (ap
 	})
 }
 
-// changeRole publishes the role change that fact builds, and waits until the change is complete or refused.
+// changeRole publishes a change of a directory's role, and waits until the change is complete or refused. The function
+// fact builds the request to publish.
 func (c *Commands) changeRole(ctx context.Context, r events.DirectoryName, role events.Role,
 	fact func(*state.State, *state.Directory) (events.Fact, error),
 ) (api.Directory, error) {
@@ -206,7 +208,8 @@ func (c *Commands) checkConsent(ctx context.Context, id events.DirectoryID, name
 	for _, there := range c.remote.PeerCopies(ctx, id, name, c.timeouts.Request) {
 		switch {
 		case there.Other: // an unrelated directory of the same name
-		case there.Role == events.Master && !there.Replaced: // a replaced primary writes again only by force, like a replica
+		// A replaced primary is no obstacle. It takes no writes unless it is promoted by force, so it counts as a replica.
+		case there.Role == events.Master && !there.Replaced:
 			return fault.New(fault.Busy,
 				"promote %s: site %s is primary of it; demote it there first, or promote with --force and lose what has not arrived",
 				name, there.Site)
@@ -268,5 +271,5 @@ func (c *Commands) mirrorPeers(ctx context.Context, r events.DirectoryName) ([]a
 	if err != nil {
 		return nil, err
 	}
-	return c.remote.PeerCopies(ctx, d.ID, name, 0), nil
+	return c.remote.PeerCopies(ctx, d.ID, name, 0), nil // 0: do not wait for a copy that is not open
 }

@@ -257,7 +257,8 @@ func (c *Compactor) purge(ctx context.Context, s *stream) error {
 	if err != nil || ended == s.ended {
 		return err
 	}
-	// The writer may have died before it synced the end, and a server that restarted may have lost a part.
+	// The snapshot must be durable and complete before anything is purged. Its writer may have died before syncing it, and
+	// a restarted server may have lost a part of it. So sync the stream, and then read the snapshot back.
 	if err := b.Sync(ctx, s.name); err != nil {
 		return err
 	}
@@ -285,7 +286,9 @@ func (c *Compactor) purge(ctx context.Context, s *stream) error {
 func purgeCovered(ctx context.Context, b *bus.Bus, end events.StreamSnapshotEnded) error {
 	subject := events.GapSubject(end.Stream)
 	below := end.Begun
-	if end.Stream == events.StreamPools { // the identities that earlier releases can read
+	// POOLS gets no gap. Its barrier repeats the site's identity in a form that earlier releases do not know, so the first
+	// purge deletes the older records of the identity, which they can read.
+	if end.Stream == events.StreamPools {
 		subject = (&events.SiteNumbered{}).Subject()
 		below = end.Barrier
 	}

@@ -13,6 +13,7 @@ import (
 // peerSet sets the bandwidth cap for a peer. It records the cap in every pool that is shared with that peer, because
 // all those pools use one network link.
 func (c *Pairing) peerSet(ctx context.Context, r api.PeerSettings) (api.Peer, error) {
+	// The first ChangePool publishes nothing. It only finds the peer and validates the cap.
 	var peer events.PeerAdded
 	err := c.stateLog.ChangePool(ctx, "cap a peer of", r.Pool, func(st *state.State, p *state.Pool) (events.Fact, error) {
 		found, err := findPeer(api.PeerRemoveRequest{Pool: r.Pool, Peer: r.Peer}, p.Peers)

@@ -106,7 +106,9 @@ func (m *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api
 		c.lastHello = statelog.Now()
 	})
 	reply.Address = m.ownAddress()
-	if peers.Proves(signed, subject, known.Key) { // a key needs a signature even where NATS requires no keys yet
+	// authenticate checks no signature while NATS requires no keys. But the key that the hello offers is stored, and would
+	// give access once NATS does. So it is accepted only with a valid signature.
+	if peers.Proves(signed, subject, known.Key) {
 		m.admitOffered(ctx, known, hello)
 	}
 
@@ -263,7 +265,8 @@ func (m *Monitor) HasMoved(ctx context.Context, r state.Relation, a api.Address,
 	}()
 	_, newErr := m.probeAddress(ctx, r, a)
 	old := <-oldAnswer
-	if old.err != nil && newErr == nil && oldCtx.Err() == nil { // the site may have been starting, and be up by now
+	// The peer may have finished starting between the two attempts, so the stored address gets a second try.
+	if old.err != nil && newErr == nil && oldCtx.Err() == nil {
 		old.Address, old.err = m.probeAddress(oldCtx, r, recordedAddress(r.Peer))
 	}
 

@@ -82,8 +82,10 @@ func (m *Monitor) applyEndings(ctx context.Context, conn peerConn, ended []api.E
 
 // RemoveEndedPeer removes a site from the peers of a pool, because that site has ended the peering, and returns the
 // removed record. It returns the zero value if the site is not a peer, or has joined again so that e refers to an
-// earlier peering. If since is not zero, it is the start time of the peering that the caller has authenticated e
-// against, and only that peering is removed.
+// earlier peering.
+//
+// A caller that has authenticated e against one peering passes that peering's start time in since, and only that
+// peering is removed. Other callers pass zero.
 func (m *Monitor) RemoveEndedPeer(ctx context.Context, site string, e api.Ending, since events.Instant) (was events.PeerAdded, err error) {
 	_, err = m.stateLog.Change(ctx, "end a peering of "+e.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
 		was = events.PeerAdded{}
@@ -152,7 +154,7 @@ func (m *Monitor) isStillPeer(ctx context.Context, l api.Leave) (stays bool) {
 	ctx, cancel := context.WithTimeout(ctx, m.timeouts.Dial)
 	defer cancel()
 	err := m.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
-		reply, err := m.sendHello(ctx, conn, true)
+		reply, err := m.sendHello(ctx, conn, true) // true keeps the peer from sending a hello in return
 		stays = err == nil && !slices.ContainsFunc(reply.Ended, func(e api.Ending) bool { return e.Pool == r.RemoteNames[l.Pool] })
 		return err
 	})

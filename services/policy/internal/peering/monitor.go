@@ -195,7 +195,8 @@ func (m *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bo
 	case peers.Denied(ctx):
 		return errHelloDenied
 	case errors.As(err, new(notPeerError)):
-		// During a join, one site records the peering before the other.
+		// The peer does not know this site. That is normal for a new peering, which one site records before the other.
+		// So it counts as a failure only once the time for a join has passed.
 		if statelog.Now().Sub(conn.relation.Peer.At) > m.timeouts.Join {
 			update(func(c *contact) { c.recordReverse(api.Unreachable, "", err.Error()) })
 		}

@@ -44,7 +44,8 @@ func (c *Pairing) withOffer(st *state.State, peer events.PeerAdded, signed *api.
 	}
 
 	for _, known := range st.RecordsOf(peer.Peer) {
-		// Where neither site requires keys there is no login to protect, and each process may have another site key.
+		// The check is skipped if neither site requires keys. There is then no login to protect, and the check could fail
+		// wrongly, because each process of such a site may have a different site key.
 		guarded := (c.node.Auth || known.Auth) && known.PairingKeys != events.PairingKeys{}
 		if guarded && !isSameSite(known, peer, offer) {
 			return nil, fault.New(fault.Denied,

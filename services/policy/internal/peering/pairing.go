@@ -294,7 +294,8 @@ func (c *Pairing) peerRemove(ctx context.Context, r api.PeerRemoveRequest) (api.
 	})
 }
 
-// findPeer returns the UUID of the single site that a request names, or "" if there is none.
+// findPeer returns the UUID of the site that a request names by its UUID or its name, or "" if there is none. sites is
+// keyed by UUID. It is an error if several sites have the name.
 func findPeer(r api.PeerRemoveRequest, sites map[string]events.PeerAdded) (found string, err error) {
 	if _, known := sites[r.Peer]; known {
 		return r.Peer, nil
@@ -411,8 +412,8 @@ func (c *Pairing) joinRequest(r api.PeerImportRequest, token bootstrap) (join ap
 		own = c.stateLog.Endpoint(c.node)
 		join.URL = own.URL
 		join.Auth = own.Auth
-		// A site whose token has no authority may run a release that refuses the field. A later release gets the authority
-		// from the first hello.
+		// Authority is a site's certificate authority. If the token has none, its site may run an old release that refuses
+		// the field, so it is left out. A newer release then learns this site's authority from the first hello request.
 		if token.Authority != "" {
 			join.Authority = own.Authority
 		}
@@ -471,8 +472,8 @@ func (c *Pairing) isReceiveOnly(pool, uuid string) bool {
 	})
 }
 
-// checkNewPeer returns an error if a pool already follows the token's site, or cannot be paired with it, or if the
-// site's name is ambiguous.
+// checkNewPeer returns an error if a pool already follows the token's site, or cannot be paired with it. It also fails
+// if name, the name of the token's site, is that of this site or of another peer of the pool.
 func (c *Pairing) checkNewPeer(st *state.State, pool string, p *state.Pool, token bootstrap, name string) error {
 	uuid := token.UUID
 	// A peer without an address only receives from this site. Importing its token adds the other direction.

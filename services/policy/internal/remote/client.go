@@ -141,7 +141,7 @@ func (c *Client) describeCopy(ctx context.Context, result *api.PeerCopy, peer ev
 	if history != "" {
 		at := host.RemoteCopy{Conn: nc, Directory: d.ID, Peer: peer, Self: c.self}
 		theirs, err := at.Identity(ctx)
-		result.Unserved = err != nil
+		result.Unserved = err != nil // the site answers, but none of its nodes has the copy open
 		result.Other = err == nil && theirs != "" && theirs != history
 		if result.Other {
 			return nil

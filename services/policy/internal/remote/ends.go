@@ -51,7 +51,7 @@ func (c *Client) ClaimsOf(ctx context.Context, of state.OfferedCopy) ([]events.T
 func (c *Client) EndAt(ctx context.Context, site string, name events.DirectoryName, history string) *events.DirectoryEnd {
 	found := make(chan *events.DirectoryEnd, 1) // a channel, because the call may outlast askBriefly
 	c.askBriefly(ctx, name.Pool, []string{site}, func(ctx context.Context, peer events.PeerAdded) {
-		removed, _ := c.RemovedAt(ctx, peer, history) // without an answer, it has not ended
+		removed, _ := c.RemovedAt(ctx, peer, history) // without an answer, the directory counts as not removed
 		select {
 		case found <- EndIn(removed, name, history):
 		default:
@@ -84,7 +84,7 @@ func (c *Client) AwaitReplicas(ctx context.Context, id events.DirectoryID, name 
 	if len(c.addressablePeers(name.Pool)) == 0 {
 		return
 	}
-	here, _ := c.HostStatus(ctx, c.bus.Conn(), id, 0) // without it, no replica is connected
+	here, _ := c.HostStatus(ctx, c.bus.Conn(), id, 0) // after an error the status lists no replicas, so none is awaited
 	var sites []string
 	for _, r := range here.Replicas {
 		if r.State != api.ReplicaSilent && r.State != api.ReplicaDisconnected {

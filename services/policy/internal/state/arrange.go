@@ -165,6 +165,7 @@ func (c *clusterView) makeSlave() events.Fact {
 	if m := c.leastNeeded(masters); m != nil && canSpare(m, masters, c.want.Masters) {
 		return c.assignSeat(m.node, events.Slave)
 	}
+	// regular leaves out the configured soft copies, so a member with a soft role here is no longer configured as soft.
 	for _, m := range c.regular((*member).stays) {
 		if m.role.Soft() && len(c.regular((*member).stays)) <= c.copiesWanted() {
 			return c.assignSeat(m.node, events.Slave)

@@ -119,7 +119,7 @@ func (o *Occupancy) applyRequest(r Request) {
 		}
 		o.Hosts[occupant] = Host{Assignment: r.Assignment, Resync: r.Resync}
 		o.forgetOldest(occupant)
-	case known && !r.Discard:
+	case known && !r.Discard: // a discard releases no seat: it only deletes an old copy
 		h.ReleaseRequested = true
 		o.Hosts[occupant] = h
 	}
@@ -180,10 +180,11 @@ func (a *Assignments) applyAcquireAck(f *events.AcquireAcknowledged) {
 	if f.Code != "" {
 		o.recordFailure(r, fault.Code(f.Code), f.Message, f.At)
 		o.Failure.Diagnosis = f.Diagnosis
-		// The notifier answers Fenced on behalf of an instance that is gone. That instance may have acquired the directory,
-		// and may return.
+		// A node that refuses an acquire is no host. The code Fenced is the exception, because the notifier answers with
+		// it on behalf of an instance that is gone. That instance may have acquired the directory, and may return.
 		if current && f.Code != string(fault.Fenced) {
 			delete(o.Hosts, occupant)
+			// A primary's owner may keep trying to open the directory, although its acquire has failed.
 			if f.Role == events.Master && !f.Copy && !r.Promote {
 				o.Retrying = f.Assignment
 			}
@@ -195,6 +196,7 @@ func (a *Assignments) applyAcquireAck(f *events.AcquireAcknowledged) {
 	if current {
 		o.Hosts[occupant] = Host{Assignment: f.Assignment, Acquired: true, Resync: r.Resync}
 	}
+	// The seat is a standby's. If the node was the owner earlier, its copy keeps the higher rank from that time.
 	if f.Copy {
 		a.Copies[f.Node] = max(a.Copies[f.Node], copyRank)
 		return

@@ -81,7 +81,7 @@ func (c *Compaction) place(fact events.Fact) (at slot, keep bool) {
 		return slot{}, false
 	case *events.DirectoryRestated, *events.AssignmentsRestated, *events.FloorRaised,
 		*events.PathExcluded, *events.TreeTracked, *events.TreeDropped:
-		return slot{}, false // see records
+		return slot{}, false // [Compaction.records] makes these facts again from the state
 
 	case *events.SiteNumbered, *events.PlacementConfigured, *events.FirstSyncsBounded, *events.PoolConfigured, *events.MirrorDefaultsSet:
 		return slot{name: f.Subject()}, true
@@ -133,8 +133,8 @@ func scheduleSlot(pool, path, name string, ofDirectory bool) slot {
 	return slot{kind: "schedule", name: pool + path, detail: name}
 }
 
-// onlyMovesPeer reports whether a fact gives a known peer another address, authority, pairing keys or cap, and changes
-// nothing else.
+// onlyMovesPeer reports whether a fact changes nothing of a known peer but its address, certificate authority, pairing
+// keys or bandwidth cap.
 func (c *Compaction) onlyMovesPeer(f *events.PeerAdded) bool {
 	p := c.state.Pools[f.Pool]
 	if p == nil {
@@ -257,7 +257,8 @@ func (c *Compaction) records() (all []events.Fact) {
 		all = append(all, &s.Floor)
 	}
 
-	// A mark clears some of what lies below it, so outer paths come first, and exclusions last.
+	// Trees.Marks says which paths are followed as a whole. Applying the fact for one path clears some marks and
+	// exclusions below that path. So outer paths come first, and exclusions last.
 	byPath := func(a, b events.DirectoryName) int {
 		return cmp.Or(strings.Compare(a.Pool, b.Pool), strings.Compare(a.Path, b.Path))
 	}

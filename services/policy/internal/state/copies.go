@@ -215,7 +215,8 @@ func (v *view) checkDiscard(node string) error {
 	return nil
 }
 
-// DiscardRequest returns the release that deletes a node's old copy, or an error if the copy must stay.
+// DiscardRequest returns the fact that asks a node's replayer to delete its old copy, or an error if the copy must
+// stay. The fact is a request to release the directory, with Discard set.
 func (s *State) DiscardRequest(id events.DirectoryID, node string, now events.Instant, operation string) (events.Fact, error) {
 	v := newView(s, id, now, operation)
 	if err := v.checkDiscard(node); err != nil {

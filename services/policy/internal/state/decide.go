@@ -281,6 +281,7 @@ func (v *view) acquire() events.Fact {
 	rescue := v.d.Rescue
 	if v.owner.Role == events.Master && v.a.Tag < rescue.Above { // no owner has claimed a tag since the rescue
 		f.Above = max(f.Above, rescue.Above)
+		// Unless a promotion claims the new tag, this is marked as the first opening after the rescue, which claims it.
 		f.Rescued = f.Promote == ""
 		f.Reset = f.Rescued && rescue.Reset
 	}

@@ -146,8 +146,9 @@ func (s *State) withSeatsOf(d *Directory, nodes []string) []string {
 	return nodes
 }
 
-// defaultChange returns the fact that gives a directory its default settings, or as many masters as its default and the
-// site's nodes allow. It returns nil if the directory has both.
+// defaultChange returns the next fact that a directory needs because of defaults, or nil. First comes the fact that
+// publishes its default settings, if the hosts have not been told of them. Then comes the fact that adjusts its masters
+// to its default number and the site's nodes. A directory that is being removed needs neither.
 func (v *view) defaultChange() events.Fact {
 	if v.d.SettingsUnpublished && !v.d.Removing {
 		return v.d.Settings.Fact(v.d, v.now)

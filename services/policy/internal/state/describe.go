@@ -235,7 +235,7 @@ func (v *view) whyStalled() string {
 		return "its copy is at node " + v.owner.Node + ", which is gone, and the only other one has its original: start it, or remove this copy and add it again"
 	}
 	role := v.d.Intent.Role
-	if v.mustDemote() {
+	if v.mustDemote() { // a master must first end the ownership in the journal
 		role = events.Master
 	}
 	return "no node runs the " + events.ServiceOf(role) + " service"
@@ -260,6 +260,8 @@ func apiState(d Decision) string {
 
 // APIPeer returns a peer in the form of the API.
 func APIPeer(f events.PeerAdded) api.Peer {
+	// A pairing key is a key that a site uses at only one peer, in place of its site key. PairingKeys is set if neither
+	// site still logs in at the other with its site key.
 	admitsOnlyPairingKey := f.PairingKeyOnly || f.Direction == events.ReceiveOnly
 	dialsOnlyWithPairingKey := f.DialsWithPairingKey || f.Direction == events.SendOnly
 	return api.Peer{

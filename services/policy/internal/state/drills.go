@@ -124,7 +124,8 @@ func (s *State) BeginDrill(r api.DrillBeginRequest, now events.Instant) (events.
 	if r.Limit < 0 || max(r.Limit, r.OverdueAfter) > api.SettingMax {
 		return nil, fault.New(fault.Usage, "a drill's time limit, and the age at which it is overdue, are between 0 and a year")
 	}
-	// Without this, a plan whose drills are all killed would always seem to have one running, and never to fail.
+	// Record an unfinished previous drill as failed. Otherwise a plan whose drills are all killed would always seem to
+	// have one running, and never to fail.
 	f := giveUp(s.Drills[r.Plan], now)
 	f.Plan = r.Plan
 	f.At = now

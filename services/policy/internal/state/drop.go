@@ -34,8 +34,8 @@ func (c *Compaction) Drop(site *State, pinned map[events.DirectoryID]bool, now e
 	case events.StreamInstances:
 		maps.DeleteFunc(c.joins, func(k Key, _ []uint64) bool { return site.hasDeparted(k.Node, now) })
 	case events.StreamNotifications:
-		// A directory's record goes only after a snapshot of DIRECTORIES has dropped the directory. That snapshot needs the
-		// record, to preserve the directory's highest tag.
+		// A directory's assignments are dropped only after a snapshot of DIRECTORIES has dropped the directory. That
+		// snapshot needs the assignments, because they have the directory's highest tag.
 		maps.DeleteFunc(c.state.Assignments, func(id events.DirectoryID, _ *Assignments) bool { return !site.knows(id) })
 		for id, a := range c.state.Assignments {
 			v := newView(site, id, now, "")
@@ -51,11 +51,12 @@ func (c *Compaction) Drop(site *State, pinned map[events.DirectoryID]bool, now e
 }
 
 // dropForgotten drops forgotten directories (those whose removal is complete) from the snapshot. It keeps the most
-// recently forgotten directories, those in pinned, those with a very high tag, and those that a node has yet to clean
-// up. site is the state folded from all streams.
+// recently forgotten directories, those in pinned, and those that a node has yet to clean up. site is the state folded
+// from all streams.
 //
 // The snapshot's floor is raised to the highest epoch and tag of the dropped directories. Later directories and
-// promotions start above the floor, so no epoch or tag is used twice.
+// promotions start above the floor, so no epoch or tag is used twice. A directory with a tag above floorTagMax is kept
+// too, because such a floor would leave too few tags for them.
 func (c *Compaction) dropForgotten(site *State, pinned map[events.DirectoryID]bool) {
 	s := c.state
 	order := map[events.DirectoryID]uint64{} // of the fact that forgot each directory

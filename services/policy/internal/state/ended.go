@@ -89,6 +89,7 @@ func (s *State) Exclusions() (all []string) {
 		}
 	}
 	for at, tree := range s.Trees.Marks {
+		// A mark from before the pool's last removal belongs to the removed pool, and is ignored.
 		if !tree.Followed && tree.markedAfter(s.Trees.Ended[at.Pool]) {
 			all = append(all, api.TreeName(at))
 		}
@@ -136,7 +137,7 @@ func (s *State) RemovedHistories(name events.DirectoryName) (all []string) {
 		}
 	}
 	add(s.Directories[s.Names[name]])
-	if _, reused := s.Epochs[name]; reused {
+	if _, reused := s.Epochs[name]; reused { // Epochs has a name only if a forgotten directory had it
 		for _, d := range s.Forgotten {
 			add(d)
 		}

@@ -82,7 +82,8 @@ func (s *State) Orphans(pool string, offers []Offer) (all []Orphan) {
 		if i, found := slices.BinarySearchFunc(offers, d.Name.Path, byPath); found {
 			o.Offer = offers[i]
 		}
-		// A primary that reports no history may be this replica's.
+		// The "" also matches a primary that reports no history, because that may be this replica's primary. A replica
+		// whose own history is not known yet never counts as lacking one.
 		lacksPrimary := !o.Offer.hasPrimary(o.History, "") && s.HistoryOf(id) != ""
 		if d.HasEnded() || lacksPrimary {
 			all = append(all, o)
@@ -107,7 +108,8 @@ func (s *State) DecideEnd(o Orphan, listings []*Listing, now events.Instant) (ev
 	switch {
 	case d.HasEnded() && d.Settings.Ended.Kept && len(o.Primaries()) > 0:
 		// A peer is the directory's primary again, but the operator chose to keep this copy. Such a copy never follows
-		// again, and raises no warning. So it is renamed below, or the peer's directory would silently have no replica here.
+		// again, and raises no warning. If it kept its name, the peer's directory would silently have no replica here. So
+		// this case goes on to the renaming below.
 	case d.HasEnded() && o.isRevived():
 		return d.WithEnd(events.DirectoryEnd{}, now), nil
 	case o.Offer.hasPrimary(o.History):

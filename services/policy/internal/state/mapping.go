@@ -145,6 +145,7 @@ func (s Seat) remapped(f *events.DirectoryMapped) Seat {
 			next.Since = s.Since
 		}
 	}
+	// At is when the node got the seat, so it stays if the same service of the same node keeps the seat.
 	if !s.Vacated && s.key() == next.key() {
 		next.At = s.At
 	}

@@ -76,7 +76,8 @@ func newClusterView(v *view) *clusterView {
 	slices.SortFunc(c.members, func(a, b *member) int { return strings.Compare(a.node, b.node) })
 
 	c.spareFailing()
-	if len(c.regular()) > c.copiesWanted() { // otherwise a copy that was to be replaced is still needed
+	// A copy that another one replaces is due to be dropped, but only while the directory has more copies than it wants.
+	if len(c.regular()) > c.copiesWanted() {
 		staying := filter(c.members, (*member).stays) // a replacement that is leaving itself replaces nothing
 		for _, m := range c.members {
 			if slices.ContainsFunc(staying, func(other *member) bool { return other.seat.Replaces == m.node }) {
@@ -141,7 +142,8 @@ func (c *clusterView) memberAt(seat *seatView) *member {
 	}
 	var since events.Instant
 	m.state, m.err, since = c.stateOf(seat)
-	if r := s.Reports[id][seat.Node]; m.isHealthy() && since != 0 { // a healthy copy has a time only from a current report
+	// An outdated report must not count. For a healthy copy, stateOf returns a time only if the report is current.
+	if r := s.Reports[id][seat.Node]; m.isHealthy() && since != 0 {
 		m.damaged = r.Damaged
 		m.failing = r.Failing != ""
 	}

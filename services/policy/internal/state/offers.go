@@ -188,6 +188,7 @@ func (s *State) describeOffer(o Offer) []api.AvailableDirectory {
 		row.Tree = api.TreeName(at)
 	}
 	self := s.Site.Name
+	// A pool that follows another pool of this site does so under a site name of its own.
 	if p := s.Pools[o.Name.Pool]; p != nil && p.CopyOf != "" {
 		_, self = events.CopyPeer(s.Site.UUID, self, o.Name.Pool)
 	}

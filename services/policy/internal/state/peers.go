@@ -457,7 +457,8 @@ func (v *view) original() (name events.DirectoryName, ok bool) {
 	return events.DirectoryName{Pool: p.CopyOf, Path: v.d.Name.Path}, true
 }
 
-// originalNode returns the node of a same-site replica's original, or "" if there is none.
+// originalNode is for a replica of a directory in another pool of this site. It returns the node that owns that
+// directory, or "" if there is none.
 func (v *view) originalNode() string {
 	if name, ok := v.original(); ok {
 		if d := v.s.Directories[v.s.Names[name]]; d != nil {

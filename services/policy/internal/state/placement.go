@@ -130,7 +130,8 @@ func (s *State) Anticipate(fact events.Fact) {
 		before := d.Mapping.copyAt(f.Node)
 		s.moveLoad(d, before, before.remapped((*events.DirectoryMapped)(f)))
 	case *events.CopyUnmapped:
-		if !d.Mapping.isBeingReplaced(f.Node) { // otherwise it is already discounted
+		// seatCount already leaves out a seat that is being replaced, so such a seat must not be subtracted again.
+		if !d.Mapping.isBeingReplaced(f.Node) {
 			s.addLoad(d, d.Mapping.copyAt(f.Node), -1)
 		}
 	}
@@ -209,9 +210,10 @@ type poolShare struct {
 // leastLoaded returns the load record of the best live node, other than except, to host the directory in a service. It
 // returns the zero value if there is no such node.
 //
-// A replica of another directory of this site (its original) avoids the original's node. It goes there only if no other
-// node is alive, and if it is unplaced or already there. Otherwise a mere restart of the replica's node would start a
-// second copy on the original's disk, and could fill that disk.
+// A replica of another directory of this site (its original) avoids the original's node. That node is chosen only if no
+// other is available, and then only for a replica that has no node yet or is already there. Without the second
+// condition, a mere restart of the replica's node would start a second copy on the original's disk, and could fill that
+// disk.
 func (v *view) leastLoaded(service, except string) Share {
 	ofPool := func(node string) int { return v.s.Pooled[poolShare{Key{node, service}, v.d.Name.Pool}] }
 	best := v.s.Spreads[service].least(ofPool, except, v.originalNode())
@@ -333,8 +335,8 @@ func (s *State) addAllLoads(d *Directory, sign int) {
 }
 
 // addLoad adds a seat of d to its node's load if sign is 1, and subtracts the seat if sign is -1. It updates the node's
-// weight and number of directories, the node's count for d's pool, and the count of seats being replaced at the node
-// whose copy this seat replaces. A seat that is vacant has no load.
+// weight, its number of directories, and its count for d's pool. If the seat is to replace the copy at another node, it
+// also updates that node's count of seats that are being replaced. A seat that is vacant has no load.
 func (s *State) addLoad(d *Directory, seat Seat, sign int) {
 	if !seat.wanted() || seat.Node == "" {
 		return

@@ -80,7 +80,8 @@ func (v *seatView) settled() bool {
 	return h.Acquired && !h.ReleaseRequested && h.Assignment.Epoch == v.Epoch
 }
 
-// firstHost returns the first live host, in a fixed order, for which counts is true, or nil.
+// firstHost returns the seat's first live host, ordered by node and role, or nil. It considers only the hosts for which
+// the function counts returns true.
 func (v *seatView) firstHost(counts func(Occupant) bool) *Host {
 	var live []Host
 	for o, h := range v.occupancy.Hosts {
@@ -119,8 +120,8 @@ func (v *seatView) releaseRetrying() events.Fact {
 	return v.release(occupantOf(v.occupancy.Retrying), events.Master)
 }
 
-// occupies reports whether this seat may be using a node's files. A node has one folder for a directory, so its other
-// seat must wait.
+// occupies reports whether this seat may be using a node's files. A node can have two seats for a directory, the
+// owner's and a standby's, but has only one folder for it. So the node's other seat must wait.
 func (v *seatView) occupies(node string) bool {
 	for _, r := range v.occupancy.Pending {
 		if r.Assignment.Node == node && v.alive(occupantOf(r.Assignment)) {

@@ -374,7 +374,9 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 	case *events.PromotionRequested:
 		s.changeDirectory(f.Directory, func(d *Directory) {
 			d.Intent = Intent{Role: events.Master, Promoted: true, Force: f.Force, Replace: f.Replace, Sequence: seq}
-			if d.Resync.Wanted > 0 && d.Resync.Rebinds { // the switch to the other history may not have been carried out
+			// The promotion cancels a requested resync. If that resync was to switch to a namesake, it may not have done so
+			// yet. An empty History means whichever directory the copies here belong to.
+			if d.Resync.Wanted > 0 && d.Resync.Rebinds {
 				d.History = ""
 			}
 			d.Resync.Wanted = 0

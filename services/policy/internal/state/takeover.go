@@ -78,6 +78,7 @@ func (c *clusterView) choose(role events.Role) (node string, decided bool) {
 	}
 
 	if best := least(candidates, c.takeOverOrder(role)); best != nil {
+		// The take-over waits while every candidate has only just started, because the owner may be starting too.
 		if len(filter(candidates, c.startupGraceIsOver)) == 0 {
 			return "", true
 		}
@@ -174,7 +175,7 @@ func (c *clusterView) handOver() events.Fact { return c.passTo(c.successor(), c.
 // owner's node.
 func (c *clusterView) passTo(node string, role events.Role) events.Fact {
 	f := c.v.owner.mapping(node, role)
-	f.Epoch++ // the skipped epoch is for the standby's seat
+	f.Epoch++ // skip one epoch, which the old owner's node gets for its new seat as a standby
 	f.TakeOver = &events.TakeOver{From: c.owner.node, Why: events.OwnerGone}
 	switch {
 	case c.ownerIsUnfit():

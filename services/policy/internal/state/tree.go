@@ -96,9 +96,8 @@ func (t *Trees) Containing(name events.DirectoryName) (at events.DirectoryName, 
 	return t.nearest(name, t.Ended[name.Pool])
 }
 
-// nearest returns the closest path at or above name that was set to be followed or not followed, and that setting. It
-// ignores settings that were not made after the given time, unless that time is zero. If there is no such path, tree is
-// the zero value.
+// nearest returns the closest path at or above name that was set to be followed or not followed, and that setting. If
+// the time after is not zero, only later settings count. If there is no such path, tree is the zero value.
 func (t *Trees) nearest(name events.DirectoryName, after events.Instant) (at events.DirectoryName, tree Tree) {
 	for at = name; ; at.Path = path.Dir(at.Path) {
 		if tree, marked := t.Marks[at]; marked && tree.markedAfter(after) {

@@ -137,6 +137,8 @@ func (v *view) roleChangeFailed() bool {
 		return false
 	}
 
+	// The failure counts only if its request was part of the role change. A demotion is a release with Demote set. A
+	// promotion releases the replica, and then acquires the directory as master.
 	if v.d.Intent.Role == events.Slave {
 		return v.mustDemote() && f.Demote
 	}
@@ -185,7 +187,8 @@ func (v *view) choose(role events.Role) string {
 			return node
 		}
 	}
-	// A master's data is in a copy, and a replica cannot make a new copy while its primary is unreachable.
+	// Prefer a node that has a copy already. A primary needs one for its data. So does a replica whose primary is
+	// unreachable, because it cannot fill a new copy then.
 	if role == events.Master || v.primaryUnreachable() {
 		if node := v.bestCopyNode(role); node != "" {
 			return node

@@ -253,7 +253,8 @@ func (l *Log) StartProposalTimer(seq uint64, f *events.PromotionProposed) {
 	time.AfterFunc(state.ProposalTimeout, func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if d := l.state.Directories[f.Directory]; d != nil && d.Proposal.Sequence == seq { // a snapshot replaces d
+		// Look the directory up again, because loading a snapshot of the stream may have replaced its record.
+		if d := l.state.Directories[f.Directory]; d != nil && d.Proposal.Sequence == seq {
 			d.Proposal = state.Proposal{}
 		}
 	})

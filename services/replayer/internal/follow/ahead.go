@@ -39,7 +39,9 @@ func sourceAhead(primary *primaryState, b *blockage, received events.Mark, claim
 	if !ahead.Measured {
 		ahead.LastSeen = primary.earliestStamp()
 	}
-	if resyncDue && head.Position.Tag() != received.Position.Tag() { // the head was for the staging copy, which a promotion drops
+	// During a resync, a head with another tag continues the staging copy and not the old copy. A promotion drops the
+	// staging copy, so the loss is unknown.
+	if resyncDue && head.Position.Tag() != received.Position.Tag() {
 		return ahead
 	}
 
@@ -47,7 +49,9 @@ func sourceAhead(primary *primaryState, b *blockage, received events.Mark, claim
 	// With synchronous mirroring, a copy that has reached the confirmed position loses no flushed write.
 	hasAllConfirmed := primary.head.Confirmed != 0 && primary.head.Confirmed <= received.Position
 	ahead.Synchronous = !resyncDue && hasAllConfirmed
-	if successor := primary.successor(claim); successor != nil && !successor.Recreated { // nothing was ever heard of its writes
+	// If a successor has replaced the primary, this copy has heard of none of the successor's writes. So the loss reaches
+	// back at least to the successor's promotion.
+	if successor := primary.successor(claim); successor != nil && !successor.Recreated {
 		ahead.Site = successor.Site
 		ahead.LastSeen = min(ahead.LastSeen, successor.At)
 		ahead.Synchronous = false

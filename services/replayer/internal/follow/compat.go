@@ -142,7 +142,7 @@ func (b *Bookmark) Preopen(ctx context.Context, src *Source) {
 
 // resumeSequence returns the JetStream sequence number at which a copy that ends at mark starts reading the source's
 // journal. Normally that is the message after mark. But if [Bookmark.Preopen] has remembered the message that ends at
-// mark, the result is that message itself, which the reader then only verifies.
+// mark, the result is that message itself. [Session.readJournal] then verifies it, and does not store it again.
 func (b *Bookmark) resumeSequence(ctx context.Context, src *Source, mark events.Mark) (uint64, error) {
 	if src.resumeAt.stream == src.Registration.Stream && src.resumeAt.ends.Same(mark) && mark != (events.Mark{}) {
 		return src.resumeAt.sequence, nil // readJournal checks that the message is still there

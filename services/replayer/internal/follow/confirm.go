@@ -45,8 +45,8 @@ func (s *Session) confirming() bool {
 }
 
 // syncForSource speeds up synchronous mirroring, in which guests' flushes at the source wait until this copy has made
-// their writes durable. It starts a sync of the local journal once the journal has all received messages that the
-// source has reported safe.
+// their writes durable. It starts a sync of the local journal, unless the inbox still has a message that the source has
+// reported durable. Such a message is about to be stored too.
 func (s *Session) syncForSource() {
 	if !s.confirming() {
 		return
@@ -54,7 +54,8 @@ func (s *Session) syncForSource() {
 	next, more := s.Copy.Inbox.Oldest()
 	allSafeStored := !more || next.Decoded.Ends().Position > s.Head().Safe.Position
 	if allSafeStored {
-		s.Copy.Applier.WhenSafe(func(error) {}) // a failure ends the copy
+		// WhenSafe is called only to request the sync. If the sync fails, the applier fails and the copy is closed.
+		s.Copy.Applier.WhenSafe(func(error) {})
 	}
 }
 
@@ -98,8 +99,9 @@ func (s *Session) runConfirmations(ctx context.Context) error {
 // Confirmation returns what this copy tells a source that mirrors synchronously: the mark up to which the copy could be
 // promoted, or else the reason why it can promise nothing. complete says whether the copy's first sync has ended.
 //
-// Stored messages that a configured delay holds back count as confirmed, because a promotion applies them. The
-// exception is that they include a restore that the copy cannot apply.
+// Stored messages that a configured delay holds back count as confirmed, because a promotion applies them. But nothing
+// is confirmed while the restore of an image is stored and not yet applied, because the copy may lack the restore
+// point.
 func (s *Session) Confirmation(complete bool) api.Confirmation {
 	confirmation := api.Confirmation{Follower: s.Source.Follower, Site: s.Source.FollowerSite}
 	safe, sure := s.Copy.Applier.SafeReachable()

@@ -77,7 +77,8 @@ func (c *Copy) RecoverEnd(ctx context.Context) error {
 	if !c.endUnknown {
 		return nil
 	}
-	if err := c.Dir.Token.Check(ctx); err != nil { // another node may have appended those messages
+	// If this node has been fenced, the messages at the journal's end may come from the node that replaced it.
+	if err := c.Dir.Token.Check(ctx); err != nil {
 		return err
 	}
 	before := c.Applier.Marks().Logged
@@ -88,7 +89,9 @@ func (c *Copy) RecoverEnd(ctx context.Context) error {
 		return err
 	}
 	if oldest, ok := c.Inbox.Oldest(); ok && oldest.Decoded.Ends().Same(end) {
-		c.Inbox.drop() // a promotion stores the rest
+		// The journal has the oldest message now. The later ones stay in the inbox, because a promotion would store
+		// them.
+		c.Inbox.drop()
 	} else {
 		c.Inbox.reset(end)
 	}

@@ -51,7 +51,7 @@ func (st *Status) WithProgress(job api.Job) api.Job {
 	done, size := progress.Extent()
 	job.End = max(size, 1)
 	job.Bandwidth = settings.SyncRate
-	job.Cur = min(done, job.End-1)
+	job.Cur = min(done, job.End-1) // a job that still runs never shows as complete
 	switch {
 	case job.State == events.JobIsFinalizing:
 	case settings.Paused:
@@ -145,7 +145,9 @@ func (st *Status) describe() api.Status {
 	if s.Demoted && st.blockage.split == nil && len(st.dir.Peers()) > 1 {
 		s.Ahead.Known = false // the heads of another replica do not tell whether a third site has become primary
 	}
-	s.Now = events.InstantOf(time.Now()) // not before the last contact
+	// Readers subtract the time of the last contact with the primary from s.Now. So s.Now is set after that time was
+	// read, and the difference cannot be negative.
+	s.Now = events.InstantOf(time.Now())
 	st.describeProblems(&primary, &s)
 	st.describeEnd(&s)
 	return s
@@ -160,6 +162,8 @@ func (st *Status) describeProblems(h *primaryState, s *api.Status) {
 		s.Error = host.SplitSummary(s.Split)
 	}
 	unreached := len(siteErrors(st.err)) > 0 && !errors.As(st.err, new(*SplitError))
+	// Without contact, guests may have started at the other site unnoticed. The advice on which side to give up must
+	// allow for that.
 	if s.Split != nil && (st.paused || unreached) {
 		s.Split = overview.SparingUse(s.Split.WithSilentPeer())
 	}
@@ -233,7 +237,8 @@ func (st *Status) idle() bool {
 func (st *Status) lag(h *primaryState, applied events.Mark, tag *events.TagClaimed, now time.Time) api.Lag {
 	l := h.lagSample(applied).lag(now)
 	l.Seconds = max(l.Seconds, secondsSince(h.successor(tag), now))
-	if h.divergedAt != 0 { // the positions of two histories do not compare
+	// The positions of diverged histories cannot be compared, so the lag is at least the time since they diverged.
+	if h.divergedAt != 0 {
 		l.Seconds = max(l.Seconds, h.now(now).Sub(h.divergedAt.Time()).Seconds())
 	}
 	// If the primary has not reported its journal's end (its head), as after a take-over, the lag can only be taken

@@ -38,7 +38,8 @@ func (st *Status) SetEnding(ctx context.Context, removed bool) {
 	}
 	if usage, _ := st.usage(); usage != nil {
 		usage.Ending = true
-		st.dir.publishUsage(ctx, usage) // policy also checks without it, only later
+		// This is only a shortcut. If the report is lost, the policy service checks for the removal later by itself.
+		st.dir.publishUsage(ctx, usage)
 	}
 }
 
@@ -81,6 +82,7 @@ func (c *Copy) isEmpty(s api.Status) bool {
 		return false
 	}
 	_, points, _ := c.Store.RestorePoints().Points()
+	// An inconsistent copy may not show all its data yet. It counts as empty only if it has no position at all.
 	settled := c.Consistent() || s.Position == events.Mark{}
 	return settled && len(points)+len(c.Store.Trash().Images())+len(c.Conflicts.Stores()) == 0
 }

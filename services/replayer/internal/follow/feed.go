@@ -79,6 +79,7 @@ func (s *Session) readHeads(ctx context.Context, heads *feed.Feed) error {
 			return err
 		}
 		if !head.HeldSince.IsZero() {
+			// A busy source has held this head back, so the entries that it reports may be as old as HeldSince.
 			s.Status.Primary.limitCaughtUp(head.HeldSince)
 		}
 		if s.reading.Load() {
@@ -155,7 +156,9 @@ func (s *Session) readMessages(ctx context.Context, journal *feed.Feed) error {
 			return err
 		}
 		if err := s.receive(ctx, m); err != nil {
-			if errors.Is(err, events.ErrCorrupt) { // it may be assembled from parts of two different messages
+			// A message that was continued from an earlier feed may consist of parts of two different messages. So a corrupt
+			// message is a reason to reconnect, and does not prove damage at the source.
+			if errors.Is(err, events.ErrCorrupt) {
 				return fmt.Errorf("%w: %w", ErrReconnect, err)
 			}
 			return err
@@ -188,7 +191,8 @@ func (s *Session) handleHead(head *events.HeadAdvanced, at time.Time) error {
 		s.Copy.Applier.RequestCheckpoint()
 	}
 	if slices.Contains(head.Disconnected, s.Source.Follower) {
-		return ErrReconnect // registering again returns ErrDisconnected, unless that has changed
+		// The next session registers again. That returns ErrDisconnected if this copy is still disconnected by then.
+		return ErrReconnect
 	}
 	return nil
 }

@@ -39,6 +39,7 @@ func (st *Status) hindrance(s api.Status) *api.Hindrance {
 	default:
 		return nil
 	}
+	// If there is a copy that a fail-over could promote, report its lag.
 	if s.Contents != nil && !s.Unpromotable {
 		h.Promotable = &s.Lag
 	}
@@ -58,6 +59,7 @@ func stoppedBy(s api.Status, paused bool, err error) api.HindranceKind {
 		return api.HindranceRetentionFull
 	case s.FullDisk != "":
 		return api.HindranceDiskFull
+	// An error from another site is a SiteError. Without one, it is this site that lacks a quorum.
 	case errors.Is(err, bus.ErrNoQuorum) && len(siteErrors(err)) == 0:
 		return api.HindranceNoQuorum
 	case s.Outage != nil:

@@ -35,8 +35,8 @@ type Jobs struct {
 
 func newJobs(dir *Directory) *Jobs { return &Jobs{dir: dir, unstored: make(chan struct{}, 1)} }
 
-// Load reads the record that earlier hosts left, unless it is loaded already, and marks an interrupted verification as
-// failed. It must be called before any job is started or listed.
+// Load reads the record of the directory's jobs that earlier hosts left, unless it is loaded already. It marks an
+// interrupted verification as failed. It must be called before any job is started or listed.
 func (j *Jobs) Load(ctx context.Context) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -83,7 +83,7 @@ func (j *Jobs) Cancelled() (request uint64, at events.Position) {
 func (j *Jobs) BeginCopying(ctx context.Context, t events.JobType, lacksPoint bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if ctx.Err() != nil { // perhaps ended by a cancel, which must not start a new job
+	if ctx.Err() != nil { // the job may just have been cancelled, and must then not be started again
 		return
 	}
 	if job := j.record.Running(); job != nil && job.Type == events.JobVerify {
@@ -170,6 +170,8 @@ func (j *Jobs) Cancel(ctx context.Context, id string, usable bool) (api.Job, err
 			"job %s of %s cannot be cancelled, because no copy here could go on without it: `%s` gives the replica up",
 			job.Type, name, here.Command("mirror", "remove", name))
 	default:
+		// Record which request was cancelled, and the copy's position. The copy is not resynced automatically while it stays
+		// at that position.
 		position := j.abortResync()
 		j.record.CancelledRequest = j.dir.Resync.Number
 		j.record.CancelledAt = position
@@ -192,7 +194,8 @@ func (j *Jobs) List() []api.Job {
 	return j.dir.DescribeCopyJobs(j.record)
 }
 
-// RetryStore stores the record again after each failure, until ctx ends.
+// RetryStore writes the record of the jobs again, a second after each failure of [Jobs.Store]. It returns when ctx ends
+// or the host's token is revoked.
 func (j *Jobs) RetryStore(ctx context.Context) {
 	for wait.Receive(ctx, j.unstored) {
 		wait.Sleep(ctx, time.Second)
@@ -239,8 +242,8 @@ func (j *Jobs) endRunning(ending events.JobEnding, cause error) {
 	j.record.End(ending, reason, events.InstantOf(time.Now()))
 }
 
-// Store writes the record to POSITIONS, even if ctx has ended. After a failure RetryStore repeats it. The caller holds
-// mu.
+// Store writes the record of the jobs to the stream POSITIONS, even if ctx has ended. After a failure,
+// [Jobs.RetryStore] repeats the write. The caller holds mu.
 func (j *Jobs) Store(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), j.dir.Timeouts.Request)
 	defer cancel()

@@ -147,7 +147,8 @@ func (st *Status) RunAlarms(ctx context.Context) {
 			lastSample = sample
 			progressedAt = now
 		}
-		if ctx.Err() != nil { // a hung disk delayed the sample, and another node reports by now
+		// A hung disk may have delayed the sample until another node has taken over. The alarms are then that node's to raise.
+		if ctx.Err() != nil {
 			return
 		}
 		s.noProgress = now.Sub(progressedAt)

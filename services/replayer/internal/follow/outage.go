@@ -87,7 +87,8 @@ func outageOf(err error, silent bool, primary, source string) *api.Outage {
 	switch {
 	case len(failed) > 0: // each of those sites has replied
 		return nil
-	case errors.Is(err, errLost), silent && isSilence(err): // a timeout alone may have a local cause
+	// A lost link always counts. A timeout may have a local cause, so it counts only if the primary is silent too.
+	case errors.Is(err, errLost), silent && isSilence(err):
 		return &api.Outage{Site: cmp.Or(source, primary)}
 	case silent && (err == nil || errors.Is(err, ErrReconnect)):
 		return &api.Outage{Site: cmp.Or(primary, source)}
@@ -110,7 +111,8 @@ func (st *Status) describeOutage(h *primaryState, s *api.Status) {
 	s.Outage = outageOf(st.err, silent, primary, source)
 	if s.Outage == nil {
 		if s.State == string(Stopped) && silent && !errors.Is(st.err, ErrMirroringOff) {
-			s.State = overview.Stalled // the retry after a refusal gets no reply
+			// The last attempt to follow was refused, so it shows no outage. But the retry is getting no reply.
+			s.State = overview.Stalled
 		}
 		return
 	}
@@ -127,6 +129,7 @@ func (st *Status) describeOutage(h *primaryState, s *api.Status) {
 		return
 	}
 
+	// If the primary is not a peer of this site, it is heard only through the source, which the outage names as the relay.
 	isPrimary := func(p events.PeerAdded) bool { return p.Site == primary }
 	relayed := h.head != nil && h.head.Origin != nil
 	if st.err == nil && relayed && !slices.ContainsFunc(st.dir.Peers(), isPrimary) {

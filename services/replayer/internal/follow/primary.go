@@ -43,7 +43,7 @@ func (t *PrimaryTracker) SetSource(s *Source) {
 	t.state.source = s
 	if s != nil {
 		if s.Site != t.state.lastSite {
-			t.state.found = nil
+			t.state.found = nil // forget the successor that this site's own search has found
 		}
 		t.state.lastSite = s.Site
 		t.state.sourceHead = nil
@@ -130,7 +130,10 @@ func (t *PrimaryTracker) Origin(own *Copy, now time.Time) *events.Origin {
 	}
 	// Margin is how much earlier than reported the last contact may have been. Zero would mean a relay of an old release.
 	o.Margin = max(state.lastSeen().Sub(state.lastContact()), time.Millisecond)
-	if o.Age <= api.SilenceGrace { // heartbeats will keep this head current, long after an earlier contact has ceased to matter
+	// While the primary is heard, heartbeats keep advancing the time of contact that the followers derive from this head.
+	// An earlier, proven contact may make the margin above small, but does not vouch for those later times. So the
+	// margin must be at least the full uncertainty of the relays and the link.
+	if o.Age <= api.SilenceGrace {
 		o.Margin = max(o.Margin, state.contact.margin+state.linkDelay())
 	}
 	if state.head != nil {
@@ -196,7 +199,8 @@ func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
 			fact = events.HeadHeard{}
 			changed = false
 		}
-		if changed || (ended && fact.Head.Position != 0) { // also save when an idle primary was last seen
+		// At the end even an unchanged head is saved, in order to record when an idle primary was last seen.
+		if changed || (ended && fact.Head.Position != 0) {
 			saved = fact
 			if err := t.publishHead(ctx, fact); err != nil {
 				t.dir.Log.Warn("saving the source's head failed", "error", err)
@@ -439,7 +443,8 @@ func clockStepSince(t time.Time) time.Duration {
 // arrived at the time at, when the copy had applied up to applied. echo means that the head only repeats what this site
 // itself has passed on about the primary, so it is no evidence that the primary is alive.
 func (p *primaryState) record(head *events.HeadAdvanced, at time.Time, applied events.Position, echo bool) {
-	if p.head != nil && applied >= p.head.Logged.Position { // it stayed caught up for as long as the previous head was current
+	// A copy that has reached the previous head was caught up for as long as that head was current.
+	if p.head != nil && applied >= p.head.Logged.Position {
 		p.caughtUp = later(p.caughtUp, p.lastSeen())
 	}
 
@@ -633,7 +638,9 @@ func (p *primaryState) lagSample(applied events.Mark) lagSample {
 		v.known = true
 		v.head = p.head.Logged
 		v.headTime = p.head.At
-		if v.headTime == 0 { // an earlier process received the head, perhaps long after its last entry was written
+		// A head without a time was received by an earlier process, perhaps long after the primary wrote its last entry.
+		// So the saved time of the last contact is used, if that is later than the entry.
+		if v.headTime == 0 {
 			v.headTime = max(v.head.Time, cmp.Or(p.earliest, stampOf(p.headAt)))
 		} else {
 			v.headTime += events.Instant(p.confirmedFor())

@@ -78,6 +78,7 @@ func (r *RateLimiter) take(ctx context.Context, n int) error {
 	if r == nil {
 		return ctx.Err()
 	}
+	// The bucket holds at most RateBurst tokens, so a larger amount would never be allowed.
 	n = min(n, RateBurst)
 	for !r.bucket.AllowN(time.Now(), n) {
 		r.waitedAt.Store(new(time.Now()))

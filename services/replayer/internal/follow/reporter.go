@@ -99,6 +99,7 @@ func (r *Reporter) reportChanges(ctx context.Context, own *Copy, src *Source) er
 			reported = &current
 			err = r.Committed(ctx, own.Applier.Marks().Committed)
 		}
+		// True says that time alone changes none of the values, so the poller waits until a change is signalled.
 		again := err == nil && poller.NextOr(ctx, AdmissionInterval, true, changed)
 		stop()
 		if !again {

@@ -101,7 +101,8 @@ func (s *Session) syncAndReplicate(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("journal at site %s: %w", s.Source.Site, err)
 	}
-	if s.Dir.Settings().AutoResync { // the staging copy of an automatic resync is no longer needed
+	// The source's journal continues this copy, so an automatic resync and its staging copy are no longer needed.
+	if s.Dir.Settings().AutoResync {
 		if !s.Copy.Filling.Load() {
 			s.Status.Jobs.End(ctx, events.JobCancelled, ErrResyncObsolete, events.JobResync)
 		}
@@ -146,6 +147,7 @@ func (s *Session) Replicate(ctx context.Context, read func(context.Context) erro
 	}
 	group.Go(func() error { return read(inner) })
 	err := group.Wait()
+	// The bookmark's place in the source's journal is no longer valid, so the next session must not resume there.
 	if errors.Is(err, ErrJournalChanged) {
 		s.Bookmark.stored = location{}
 	}
@@ -201,7 +203,8 @@ func (s *Session) pollAdmission(ctx context.Context) error {
 		check, err := api.SyncCheck.Call(ctx, s.Source,
 			api.SyncCheckRequest{Follower: s.Source.Follower, Site: s.Source.FollowerSite})
 		if check.Disconnected && s.Source.Registration.Feeds {
-			return ErrReconnect // as for a head that lists this copy as disconnected
+			// The next session registers again, which returns ErrDisconnected if this copy is still disconnected then.
+			return ErrReconnect
 		}
 		if check.Disconnected {
 			return fmt.Errorf("site %s: %w", s.Source.Site, ErrDisconnected)
@@ -247,6 +250,8 @@ func (s *Session) receive(ctx context.Context, m bus.Message) error {
 	}
 	received := host.Message{Decoded: message, Data: m.Data, Sequence: m.Sequence}
 	err = s.Copy.Inbox.put(ctx, received, s.Dir.Service.Memory.Budget().Inbox)
+	// The inbox is full of messages that become safe only with this claim, which does not fit. The flag makes the next
+	// session wait for a head before it reads, which avoids that; see awaitHead.
 	if errors.Is(err, errClaimBlocked) {
 		s.Bookmark.claimMissed.Store(true)
 	}

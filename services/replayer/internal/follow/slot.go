@@ -50,6 +50,7 @@ func (s *Slot) Await(ctx context.Context, src *Source, r *store.Store) error {
 	if err := s.dir.Token.Check(ctx); err != nil { // a fenced node must not overwrite its successor's record
 		return err
 	}
+	// An earlier Release may still be running in the background. It must end before the queue is joined again.
 	if s.released != nil {
 		if err := wait.For(ctx, s.released); err != nil {
 			return err

@@ -424,6 +424,7 @@ func fetch[Body any](
 		}
 		onPart(len(part.Data))
 
+		// The peer's bandwidth cap was charged for a full part. Correct that to the bytes that have arrived.
 		s.Link.SyncLane.Refund(size - int64(len(part.Data)))
 		if err := parts.KeepAlive(func() error { return s.rate.take(ctx, len(part.Data)) }); err != nil {
 			return object, err

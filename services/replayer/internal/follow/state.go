@@ -125,7 +125,9 @@ func (st *Status) recordBlockage(state State, err error) (changed bool) {
 		tag := own.Store.Tag()
 		replacedHere := tag != nil && tag.Site == st.dir.Service.Node.Site.UUID && tag.Note().ReplacedBy != ""
 		if replacedHere {
-			state = "" // no event: a fail-back passes through this between its demotion and its resync
+			// This site is a replaced primary. A fail-back leaves it in a split brain between its demotion and its
+			// resync. That is expected, so the empty state suppresses the event.
+			state = ""
 		}
 	}
 	st.mu.Lock()

@@ -219,7 +219,8 @@ func (st *Status) ResyncCancelled(own *Copy) bool {
 
 // SetProgress sets the meter of the running object copy, or nil when that has ended.
 func (st *Status) SetProgress(m *Meter) {
-	if m != nil { // the job outlasts the object copy
+	// The job keeps the last meter, because it still reports that progress after the object copy has ended.
+	if m != nil {
 		st.Jobs.Meter.Store(m)
 	}
 	st.mu.Lock()
@@ -288,8 +289,8 @@ func (st *Status) setDuplicated(duplicated bool) {
 // meanwhile.
 const fullRetryInterval = 500 * time.Millisecond
 
-// WhileFull calls store, and retries it for as long as it fails for lack of space at this site. Meanwhile it shows the
-// shortage in the status and requests trims of the journal.
+// WhileFull calls the function store, and retries it for as long as it fails for lack of space at this site. Meanwhile
+// it shows the shortage in the status and requests trims of the journal.
 func (st *Status) WhileFull(ctx context.Context, store func() error) error {
 	for waited := false; ; waited = true {
 		err := store()
@@ -332,8 +333,10 @@ func (st *Status) Shortage() error {
 	}
 	st.mu.Unlock()
 	if full == nil && own != nil {
+		// A single NATS server with a full disk leaves appends unanswered, which Frozen detects.
 		full = own.Journal.Frozen()
 	}
+	// Release is a class of writes that may use more of the disk's reserve than data may.
 	return cmp.Or(full, st.dir.Service.Space.Check(diskspace.Release))
 }
 

@@ -32,6 +32,7 @@ func (p *primaryState) successor(last *events.TagClaimed) *events.Successor {
 	if last != nil && last.Reason != events.TagDemoted {
 		noted = last.Note().Successor()
 	}
+	// An echo is a head that only repeats what this site has relayed to the source.
 	if p.sourceHead != nil && !p.echo {
 		told = p.sourceHead.Successor
 	}

@@ -97,7 +97,7 @@ func (s *Session) Fill(ctx context.Context, old *Donor) (*Meter, error) {
 
 // beginSync prepares an empty copy to receive the objects of the source's layers.
 func (s *Session) beginSync(ctx context.Context, start store.SyncStart) error {
-	if s.Reporter != nil { // a standby has already registered at this site
+	if s.Reporter != nil { // nil for a standby, which has already registered at this site
 		if err := s.Reporter.announceReconnected(ctx); err != nil {
 			return err
 		}
@@ -269,14 +269,14 @@ func (c *objectCopier) copy(ctx context.Context, missing missingObject) error {
 	}
 	object, err := c.fetch(ctx, missing)
 	if fault.CodeOf(err) == fault.NotFound {
-		return nil // dropped meanwhile; replay drops it here too
+		return nil // the source has dropped the object meanwhile, and replaying the journal will drop it here too
 	}
 	if err != nil {
 		return fmt.Errorf("copy object %d of layer %d: %w", missing.index, missing.layer, err)
 	}
-	// This test must not be stricter than SpaceGuard.Check, so it does not count the object's size, and the last object
-	// may overshoot the limit. Otherwise the wait for space would end at once, and the same objects would be fetched and
-	// refused forever.
+	// The check passes 0 instead of the object's size, so the last object may overshoot the limit. The reason is that
+	// after a refusal here, the sync waits until SpaceGuard.Check finds space. If this check were the stricter of the
+	// two, that wait would end at once, and the same objects would be fetched and refused forever.
 	if err := c.disks.FitsBackground(0); err != nil {
 		return err
 	}
@@ -303,6 +303,7 @@ func (c *objectCopier) fetch(ctx context.Context, missing missingObject) (store.
 	if err != nil {
 		have = store.ObjectCopy{} // fetch the whole object from the source
 	}
+	// Under a low rate limit, objects are fetched one at a time, so that a cut link wastes little work.
 	if c.source.rate.slow() {
 		c.serial.Lock()
 		defer c.serial.Unlock()

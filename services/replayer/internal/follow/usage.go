@@ -47,7 +47,9 @@ func (st *Status) ReportUsage(ctx context.Context) {
 		}
 
 		before := reported
-		if ended && reported != nil { // the final report is not held back, however recent the last one is
+		// Worth ignores a change of size or rate soon after a report. The final report must not be held back for that
+		// reason, so it is compared with the last report as if that were very old.
+		if ended && reported != nil {
 			undated := *reported
 			undated.At = 0
 			before = &undated

@@ -40,7 +40,9 @@ func (s *Selector) checkRemoval(ctx context.Context, src *Remote, resolveErr err
 	if history != "" && errors.As(resolveErr, new(follow.AbsentError)) {
 		reqCtx, cancel := src.RequestContext(ctx, src.Timeouts.Request)
 		defer cancel()
-		all, _ := api.RemovedAt(reqCtx, src.Link.Talk.Conn(), src.Peer, history) // without an answer, it is merely absent
+		// The site has no directory of this name, so ask whether it was removed. Without an answer, it does not count as
+		// removed.
+		all, _ := api.RemovedAt(reqCtx, src.Link.Talk.Conn(), src.Peer, history)
 		removed = slices.ContainsFunc(all, func(d api.SharedDirectory) bool { return d.Path == s.Dir.Name.Path })
 	}
 
@@ -49,7 +51,8 @@ func (s *Selector) checkRemoval(ctx context.Context, src *Remote, resolveErr err
 		s.Status.SetEnding(ctx, removed)
 	}
 	if removed && wasLastSource {
-		s.last.CompareAndSwap(last, nil) // a request to unregister there would get no answer
+		// Forget the source, so that the replica does not try to unregister there. That request would get no answer.
+		s.last.CompareAndSwap(last, nil)
 	}
 	if removed && s.Status.IsEnding() {
 		return errRemoved

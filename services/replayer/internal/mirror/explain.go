@@ -66,7 +66,8 @@ func (s *Selector) tell(ctx context.Context, peer events.PeerAdded, e api.Explan
 		return err
 	}
 	defer src.Close()
-	// No bandwidth cap covers requests, so reuse the directory's ID at the last source instead of asking for it.
+	// If the peer was the last source, reuse the directory's ID there. Asking for it would add traffic that no bandwidth
+	// cap limits.
 	if last := s.Last(); last != nil && s.Status.Primary.SiteID() == peer.Peer {
 		src.Directory = last.Directory
 	} else {

@@ -31,6 +31,7 @@ func (f *Follower) features(own *follow.Copy) host.Features {
 		}
 		return f.Dir.Config.Schedules(f.Dir.Name)
 	}
+	// The nil and false arguments below are those that only a primary sets.
 	return host.Features{
 		own.Ageing(host.Opened, schedules),
 		{Handlers: []rpc.Handler{verify}},

@@ -88,8 +88,9 @@ func (f *Follower) SetKeepAll(keepAll bool) { f.keepAll.Store(keepAll) }
 // CloseErr returns why the copy was not closed cleanly, or nil. It is valid once the follower has stopped.
 func (f *Follower) CloseErr() error { return f.closeErr }
 
-// Run follows until ctx ends. A copy that fails is reopened from its last checkpoint. If the first opening fails, Run
-// returns and policy repeats the acquire.
+// Run keeps the node's copy following its source until ctx ends. A copy that fails is reopened from its last
+// checkpoint. If the first opening fails, Run returns, and the policy service asks the node again to acquire the
+// directory.
 func (f *Follower) Run(ctx context.Context) {
 	stop, err := f.Dir.ServeStatus(ctx, f.Status.Query)
 	if err != nil {
@@ -107,7 +108,8 @@ func (f *Follower) Run(ctx context.Context) {
 
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
-	taskCtx, end := context.WithCancel(context.WithoutCancel(ctx)) // until the copy is closed
+	// The tasks outlast ctx, because they must run until the copy is closed.
+	taskCtx, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer f.Dir.AlsoWhenAbandoned(end)()
 	tasks.Go(func() { f.watchSettings(taskCtx, &tasks) })
 	tasks.Go(func() { f.Status.RunAlarms(taskCtx) })
@@ -325,10 +327,13 @@ func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
 		if errors.Is(err, follow.ErrStartOver) || f.Dir.Token.Revoked() {
 			return err
 		}
+		// The copy has waited so long for its turn to sync that its source must be selected again. Nothing has failed.
 		if errors.Is(err, follow.ErrSlotGranted) {
 			continue
 		}
-		if f.Status.IsEnding() { // the removal may still be refused
+		// The primary has reported that it removes the directory. The removal may still be refused there, so keep
+		// looking for a source, without counting a failure.
+		if f.Status.IsEnding() {
 			f.Status.Enter(follow.Stopped, nil)
 			wait.Sleep(ctx, f.Dir.Timeouts.SourceSearch)
 			continue
@@ -371,7 +376,8 @@ type handoverRetries int
 
 // take records the error that ended an attempt to follow, and reports whether to retry quickly, without counting a
 // failure. After a source has ended a session, it may be handing the directory to another service, and for a moment no
-// service answers. So a limited number of such unanswered attempts is allowed; r counts how many are left.
+// service answers. So the end of a session ([follow.ErrReconnect]) allows handoverRetriesMax quick retries of
+// unanswered attempts. r counts how many are left.
 func (r *handoverRetries) take(err error) bool {
 	switch {
 	case errors.Is(err, follow.ErrReconnect):
@@ -395,7 +401,8 @@ func (f *Follower) followOne(ctx context.Context, own *follow.Copy) error {
 		return err
 	}
 	defer src.Close()
-	if src.primary { // another site has the directory after all
+	// A primary was found, so an earlier report that the directory was removed no longer holds.
+	if src.primary {
 		f.Status.SetEnding(ctx, false)
 	}
 	return f.Selector.untilRemoved(ctx, src, f.Selector.NewSession(own, src).Run)
@@ -444,8 +451,9 @@ func (f *Follower) watchSettings(ctx context.Context, tasks *sync.WaitGroup) {
 	}
 }
 
-// makeSafe makes the messages in the local journal durable before the copy closes. If the release has asked to keep
-// everything (keepAll), it first stores the received messages that the source has not yet reported durable.
+// makeSafe makes the messages in the local journal durable before the copy closes. The request to release the directory
+// may have set f.keepAll. makeSafe then first stores the received messages that the source has not yet reported
+// durable.
 func (f *Follower) makeSafe(ctx context.Context, own *follow.Copy) error {
 	ctx, cancel := context.WithTimeout(ctx, f.Dir.Timeouts.Drain)
 	defer cancel()
@@ -488,6 +496,8 @@ func (f *Follower) open(ctx context.Context) (_ *follow.Copy, err error) {
 		Applier: applier.Config{
 			Batched: true, Delay: f.Dir.Delay, Clock: f.Status.Primary.Now,
 			OnCommit: func(ctx context.Context, mark events.Mark) error {
+				// The service has stopped waiting for this follower to end. The node's next seat is now responsible for
+				// the copy.
 				if f.Dir.Abandoned() {
 					return nil
 				}

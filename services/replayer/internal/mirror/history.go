@@ -49,7 +49,8 @@ func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) e
 	local := host.HistoryOf(own.Store)
 	remote, err := theirs.History(reqCtx, local)
 	switch {
-	case rpc.IsNoResponder(err): // the directory has no host there, which registering reports
+	case rpc.IsNoResponder(err):
+		// The directory has no host at the source. The caller next registers the copy there, and gets the error then.
 		return nil
 	case err != nil:
 		return err
@@ -70,12 +71,13 @@ func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) e
 		}
 		return claims
 	case lineage.SplitBrain:
-		if givenUp && local.End.Position > remote.End.Position { // that site reports it, and needs the resync
+		// It is the source that needs a resync then. So the source's site reports the split brain, and this copy does not.
+		if givenUp && local.End.Position > remote.End.Position {
 			return errOverruled
 		}
 		return &follow.SplitError{Split: s.divergence(own, src, local, remote).Describe(reqCtx, theirs)}
 	case lineage.Forgotten:
-		if !src.primary { // only the primary's answer is final
+		if !src.primary { // the primary may still keep the history that this replica lacks
 			return errJournalTooShort
 		}
 		return fmt.Errorf("site %s keeps too little of its history to tell whether this copy, at %v, belongs to it: %w",

@@ -111,6 +111,7 @@ func (f *Follower) resyncUnreadable(ctx context.Context, cause error) bool {
 // ends, and reports whether the directory must now be reopened, normally with the new copy. It refuses an operator's
 // request to keep the discarded writes, because a failed copy cannot be kept.
 func (f *Follower) replaceFailedCopy(ctx context.Context, cause error, old *follow.Donor) bool {
+	// Resync.Keep belongs to an operator's request, so it does not apply to a resync that starts by itself.
 	if f.Dir.Resync.Keep && !old.Outdated && !old.Automatic {
 		f.Status.Enter(follow.Errored, errors.Join(cause, errCannotKeep))
 		return false
@@ -176,7 +177,7 @@ func (f *Follower) checkAutoResync(ctx context.Context, own *follow.Copy) error 
 		return err
 	}
 	defer src.Close()
-	if !src.primary { // only the primary's answer is final
+	if !src.primary { // only the primary's history can show that the resync loses nothing
 		return follow.ErrNotCovered
 	}
 	return src.checkCovers(ctx, &follow.Donor{Store: own.Store, Automatic: true})

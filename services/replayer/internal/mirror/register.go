@@ -21,10 +21,12 @@ import (
 // needlessly.
 func (s *Selector) join(ctx context.Context, own *follow.Copy, src *Remote) error {
 	s.departures.cancel(s.Dir.Name, src.SiteID)
+	// The source may have accepted the registration already, while its state was queried; see resume.
 	if src.registered {
 		return src.OpenJournalIfV010(ctx)
 	}
 	err := s.compare(ctx, own, src)
+	// A source that has applied less than this copy can still be followed, if its journal reaches this copy's end.
 	sourceLags := errors.Is(err, errAhead)
 	switch {
 	case sourceLags && !s.journalCovers(ctx, own, src):
@@ -140,7 +142,9 @@ func (d *Departures) Begin(ctx context.Context, name events.DirectoryName, peer 
 		d.pending = map[departureKey]*departure{}
 	}
 	if before := d.pending[key]; before != nil {
-		before.cancel(ErrFollowsAgain) // or it could remove a later registration
+		// Once the earlier request is replaced in d.pending, nothing could cancel it any more. It might then remove a later
+		// registration, so it is cancelled now.
+		before.cancel(ErrFollowsAgain)
 	}
 	d.pending[key] = mine
 	return inner, func() {

@@ -54,10 +54,11 @@ func (r *Resync) run(ctx context.Context) error {
 			return nil //nolint:nilerr // cancellation is a normal shutdown
 		case r.Dir.Token.Revoked():
 			return err
-		case errors.Is(err, follow.ErrSlotGranted):
+		case errors.Is(err, follow.ErrSlotGranted): // the resync's turn came after a long wait, so choose the source again
 			continue
 		case errors.Is(err, follow.ErrIncomplete) && r.old.LacksRestorePoint && r.old.Automatic:
-			// The resync keeps trying, because the old copy would only fail again.
+			// The resync keeps trying. Reopening the old copy would not help, because it lacks a restore point that the
+			// journal needs, and would only fail again.
 			r.logWait(err)
 			delay = r.Dir.Timeouts.StuckBackoff
 		case errors.Is(err, follow.ErrIncomplete):
@@ -81,7 +82,8 @@ func (r *Resync) run(ctx context.Context) error {
 // waitLogInterval spaces the warnings of a resync that waits, which it may do for weeks, and on a full disk.
 const waitLogInterval = 10 * time.Minute
 
-// logWait logs why an attempt has failed. The status always has the latest cause.
+// logWait logs why an attempt has failed. It warns at most once in waitLogInterval, and never of a mere reconnection.
+// Other failures are logged at the debug level, because the status always shows the latest cause.
 func (r *Resync) logWait(err error) {
 	log := r.Dir.Log.Debug
 	if time.Since(r.loggedAt) >= waitLogInterval && !errors.Is(err, follow.ErrReconnect) {
@@ -166,9 +168,9 @@ func (r *Resync) dateDivergence(ctx context.Context, src *Remote) error {
 	return nil
 }
 
-// catchUp fills the staging copy and follows the source's journal with it. The copy has no journal of its own: after a
-// crash it replays from the source's, which waits for it. catchUp returns [follow.ErrCaughtUp] when the copy has a
-// recent state of the source.
+// catchUp fills the staging copy and follows the source's journal with it. The copy has no journal of its own. After a
+// crash it replays from the source's journal, which keeps the messages that a registered copy still needs. catchUp
+// returns [follow.ErrCaughtUp] when the copy has a recent state of the source.
 func (r *Resync) catchUp(ctx context.Context, session *follow.Session, src *Remote) error {
 	next := session.Copy
 	if next.Unsynced() {
@@ -196,19 +198,20 @@ const (
 	swapPollInterval    = 50 * time.Millisecond
 )
 
-// awaitCaughtUp waits until the staging copy next may replace the old copy, and then returns [follow.ErrCaughtUp]. It
-// returns nil if ctx ends first.
+// awaitCaughtUp waits until the staging copy (next) may replace the old copy, and then returns [follow.ErrCaughtUp]. It
+// returns nil if ctx ends first. since is the time at which the staging copy began to follow the source.
 //
-// The staging copy must be complete. It must also have applied all that the primary reported as durable in its first
-// head after the time since; any message that a crash left half applied is then fully applied. Finally, its backlog
-// must be small, unless it has already tried to catch up for Timeouts.Level.
+// The staging copy must be complete. It must also have reached a target: the durable position in the primary's first
+// head after that time. Any message that a crash left half applied is then fully applied. Finally, its backlog must be
+// small, unless it has already tried to catch up for Timeouts.Level.
 func (r *Resync) awaitCaughtUp(ctx context.Context, next *follow.Copy, since time.Time) error {
 	tick := time.NewTicker(swapPollInterval)
 	defer tick.Stop()
 	target := events.Position(0)
 	for {
 		changed := next.Applier.Changed()
-		if err := r.Slot.CheckSpace(next.Store); errors.Is(err, follow.ErrStartOver) { // the replay itself waits for space
+		// Any other lack of space is ignored here, because the replay itself waits for space.
+		if err := r.Slot.CheckSpace(next.Store); errors.Is(err, follow.ErrStartOver) {
 			return err
 		}
 		if head := r.Status.Primary.HeadSince(since); head != nil {
@@ -388,11 +391,15 @@ func (r *Resync) connect(ctx context.Context, staging *store.Store) (*Remote, er
 	if err := r.Slot.Await(ctx, src.Source, staging); err != nil {
 		return src.closeOnError(err)
 	}
-	r.surplus = r.findSurplus(ctx, src) // once the staging copy is registered, the source trims its journal
+	// findSurplus reads the source's journal. It must do so now, because the source trims that journal once the staging
+	// copy is registered.
+	r.surplus = r.findSurplus(ctx, src)
 	if err := src.Register(ctx, committed, follow.Unsynced(staging)); err != nil {
 		return src.closeOnError(err)
 	}
-	if !follow.Unsynced(staging) { // without a report, its registration looks like that of a copy that can be promoted
+	// A staging copy that has all objects was just registered like an ordinary copy, which could be promoted. The report
+	// tells the source that it is still the new copy of a resync.
+	if !follow.Unsynced(staging) {
 		r.report(ctx, src, committed)
 	}
 	err = src.OpenJournal(ctx) // the staging copy borrows the source's journal

@@ -44,7 +44,8 @@ func (s *Selector) watchForBetter(ctx context.Context, own *follow.Copy, src *Re
 			src.SetPrimary()
 		case s.hasBetterPeer(ctx, src, current):
 			return follow.ErrReconnect
-		case current.inContact: // its heads name any successor
+		case current.inContact:
+			// The source is in contact with the primary, so its heads name any successor. The one found here is dropped.
 			s.Status.Primary.SetSuccessor(nil)
 		}
 	}
@@ -74,7 +75,7 @@ func (s *Selector) watchPrimary(ctx context.Context, own *follow.Copy, src *Remo
 		}
 		select {
 		case <-wait.Tick(interval):
-		case <-s.compared:
+		case <-s.compared: // another site has asked for this copy's history, a sign that it may be primary
 		case <-ctx.Done():
 		}
 	}

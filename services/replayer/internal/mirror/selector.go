@@ -50,7 +50,8 @@ func (s *Selector) Find(ctx context.Context, own *follow.Copy) (*Remote, error) 
 	var claims *claimsError // the claims to drop in order to follow one of them
 	// Each round tries the best site that is not rejected yet.
 	for ; err == nil; src, err = s.Connect(ctx, own, binding, rejected...) {
-		if firstErr != nil && !src.primary { // after such a failure, only another primary is tried
+		// Once a site with this directory has proved impossible to follow (firstErr), only another primary is tried.
+		if firstErr != nil && !src.primary {
 			break
 		}
 		peer := src.SiteID
@@ -59,7 +60,8 @@ func (s *Selector) Find(ctx context.Context, own *follow.Copy) (*Remote, error) 
 			return src, nil
 		}
 
-		if errors.Is(err, errOverruled) && len(rejected)+1 < len(s.Dir.Peers()) { // another peer is left to try
+		// Skip a site that has only a history which a forced promotion has given up, if another peer is left to try.
+		if errors.Is(err, errOverruled) && len(rejected)+1 < len(s.Dir.Peers()) {
 			rejected = append(rejected, peer)
 			continue
 		}
@@ -112,6 +114,8 @@ func (s *Selector) watchPeer(ctx context.Context, src *Remote) error {
 		if err := s.checkMirrored(Binding{}); err != nil {
 			return err
 		}
+		// true makes the next check also wait for a wake-up of the directory, since time alone changes neither
+		// condition.
 		if !poller.Next(ctx, follow.AdmissionInterval, true) {
 			return nil
 		}

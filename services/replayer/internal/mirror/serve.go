@@ -45,10 +45,11 @@ func (f *Follower) handlers(own *follow.Copy) []rpc.Handler {
 }
 
 // addSilence returns a function that completes a journal's status. For each replica at another site that follows this
-// copy and has fallen silent, the function adds the length of that silence, counted from no earlier than opened.
+// copy and has fallen silent, the function adds the length of that silence. opened is when this copy was opened, and no
+// silence is counted from before then.
 //
-// It skips the primary, which is listed as a follower only from its time as a replica. It also skips replicas of
-// release 0.1.0, because silence is measured on feeds, which that release does not use.
+// It skips the primary's site, which is still listed as a follower only because it was once a replica. It also skips
+// replicas of release 0.1.0, because silence is measured on feeds, which that release does not use.
 func (f *Follower) addSilence(own *follow.Copy, opened time.Time) func(*api.JournalState) {
 	return func(j *api.JournalState) {
 		s := f.Dir.Service
@@ -129,7 +130,8 @@ func (f *Follower) RunTrash(ctx context.Context, own *follow.Copy) error {
 		return err
 	}
 	defer stop()
-	if wait.Receive(ctx, f.Dir.Config.Loaded()) { // without the settings the retention would be zero
+	// Wait for the settings. Before they are loaded, the time for which removed images are kept would read as zero.
+	if wait.Receive(ctx, f.Dir.Config.Loaded()) {
 		trash.Run(ctx)
 	}
 	return nil
@@ -155,7 +157,8 @@ func (f *Follower) copyJobs(ctx context.Context) ([]api.Job, error) {
 	if err := jobs.Load(ctx); err != nil {
 		return nil, err
 	}
-	if own := f.Status.Copy(); own != nil { // so that the list never lags the status
+	// The status may already show the copy as complete. The list must then not show its first sync as running.
+	if own := f.Status.Copy(); own != nil {
 		f.Status.FinishFirstSync(ctx, own)
 	}
 	all := jobs.List()
@@ -188,7 +191,8 @@ func (f *Follower) recoverJob(ctx context.Context, own *follow.Copy) error {
 	jobs := f.Status.Jobs
 	job := jobs.Running()
 	if job.Decided { // the resync was about to swap in the staging copy
-		// Opening has completed the swap if the staging copy was marked as the replacement.
+		// If the staging copy was already marked as the replacement, opening the copy has completed the swap. So a
+		// staging copy that still exists was not swapped in.
 		stagingExists, err := f.Dir.Service.FS.Exists(store.StagingDir(f.Dir.Folder()))
 		if err != nil {
 			return err
@@ -232,7 +236,8 @@ func (f *Follower) beginJob(ctx context.Context, own *follow.Copy) error {
 	return store.DropStaging(f.Dir.Service.FS, f.Dir.Folder())
 }
 
-// awaitFirstSync ends the job of a copy that is being filled as soon as the copy is complete, or returns when ctx ends.
+// awaitFirstSync waits until a copy that is being filled is complete, and then records its first sync as completed. It
+// returns early if ctx ends.
 func (f *Follower) awaitFirstSync(ctx context.Context, own *follow.Copy) {
 	for {
 		changed := own.Applier.Changed()
@@ -305,7 +310,8 @@ func (f *Follower) disconnectLaggingStandbys(ctx context.Context) (err error) {
 		return nil
 	}
 	_, limit := own.Journal.Size()
-	committed := own.Applier.Marks().Committed.Bytes // not the journal's end: a configured delay holds back all copies alike
+	// The lag is not measured from the journal's end, because a configured delay keeps every copy short of that end.
+	committed := own.Applier.Marks().Committed.Bytes
 	lagBytesMax := cmp.Or(limit, follow.UnlimitedBytes) / 2
 	for _, c := range s.Followers.Copies(f.Dir.ID) {
 		if c.State == events.ClientConnected && committed > c.Mark.Bytes+lagBytesMax {

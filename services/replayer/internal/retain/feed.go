@@ -115,7 +115,8 @@ func (f *feeder) run(ctx context.Context, own *follow.Copy) {
 		}
 	})
 	defer f.update(func(d *directory) {
-		if d.replica == f.replica { // an abandoned follower may end after its successor has begun
+		// A feeder that stops late must not clear the state of a newer feeder, which follows the reopened replica.
+		if d.replica == f.replica {
 			d.replica = nil
 			d.active = false
 			d.starved = nil
@@ -164,7 +165,9 @@ func (f *feeder) run(ctx context.Context, own *follow.Copy) {
 
 // awaitConsistent waits until the replica shows a state that the primary once had. It reports false if ctx ends first.
 func (f *feeder) awaitConsistent(ctx context.Context, own *follow.Copy) bool {
-	if !own.Store.Complete() { // no vault continues a first sync, whose journal must not pile up
+	// No existing vault can continue from a copy that a first sync is still filling. So the vaults need none of the
+	// journal, which would otherwise pile up during the sync. applier.Everything lets all of it be trimmed.
+	if !own.Store.Complete() {
 		f.update(func(d *directory) { d.needed = applier.Everything })
 	}
 	backoff := wait.Backoff{First: settleInterval, Max: roundInterval}
@@ -182,7 +185,7 @@ func (f *feeder) follow(ctx context.Context) error {
 	if f.vault == nil {
 		if err := f.fill(ctx); err != nil {
 			f.update(func(d *directory) {
-				d.needed = applier.Everything
+				d.needed = applier.Everything // without a vault, the whole journal may be trimmed
 				d.starved = nil
 			})
 			return fmt.Errorf("copy the replica into a new vault: %w", err)
@@ -214,7 +217,8 @@ func (f *feeder) roundAndRest(ctx context.Context) error {
 		return err
 	}
 	scrubbing := slices.ContainsFunc(scrubs, func(j api.Job) bool { return j.Ending == "" })
-	if !scrubbing { // a scrub may correct more
+	// A correction of the replica's bytes starts a new vault. Wait until the scrub ends, because it may correct more.
+	if !scrubbing {
 		if err := f.checkCorrections(); err != nil {
 			return err
 		}
@@ -228,7 +232,9 @@ func (f *feeder) roundAndRest(ctx context.Context) error {
 		return nil
 	}
 	pause := roundInterval
-	if bytes == 0 { // the applier also changes when it merely logs
+	// The applier signals a change already when it logs entries. A round may thus come before they are applied, and find
+	// nothing to do.
+	if bytes == 0 {
 		pause = settleInterval
 	}
 	if !wait.Sleep(ctx, pause) {
@@ -334,7 +340,7 @@ func (f *feeder) fill(ctx context.Context) (err error) {
 		return err
 	}
 	f.update(func(d *directory) {
-		d.needed = 0
+		d.needed = 0 // keep the whole journal until the new vault has a checkpoint
 		d.stalled = nil
 	})
 	f.next = 0
@@ -493,6 +499,7 @@ func (f *feeder) commit(ctx context.Context, v *vault, target events.Mark) (reac
 		if reached { // the vault is never ahead of the replica, so it has replayed all that it had before a crash
 			st.FinishRecovery()
 		}
+		// The recovery can also end before target, at the furthest position that the vault recorded before the crash.
 		finishRecovery(st)
 		committed, err := st.Checkpoint(context.WithoutCancel(ctx))
 		if err == nil {
@@ -561,7 +568,8 @@ func (f *feeder) read(ctx context.Context, v *vault, target events.Mark) (bytes 
 			cost += f.growth(v, batch)
 		}
 
-		// A step ends with the last message, or when it is large enough and not in the middle of a run.
+		// A step ends at target, and at f.redo, where the replay after a crash is complete. Otherwise it ends when it is
+		// large enough and not in the middle of a run.
 		last := end.Position >= target.Position || end.Position == f.redo
 		large := cost >= stepBytes || (tight && cost >= tightStepBytes)
 		if !last {
@@ -590,7 +598,8 @@ func (f *feeder) read(ctx context.Context, v *vault, target events.Mark) (bytes 
 	case err == nil:
 		return 0, fmt.Errorf("%w: it ends at %v", errEnded, end.Position)
 	}
-	f.next = 0 // the next round finds out whether the journal was cut
+	// Make the next round search the journal again. That shows whether the journal still continues the vault.
+	f.next = 0
 	return 0, err
 }
 
@@ -599,7 +608,8 @@ func (f *feeder) read(ctx context.Context, v *vault, target events.Mark) (bytes 
 func (f *feeder) apply(ctx context.Context, v *vault, step []events.JournalMessage, sequence uint64, bytes int) (err error) {
 	end := step[len(step)-1].Ends().Position
 	switch {
-	case v != f.vault: // it is being filled, and must not hold up replication
+	case v != f.vault:
+		// The vault is still being filled. It fails if space is short, because waiting would make replication wait too.
 		err = f.charge(uint64(bytes))
 	case end > f.redo: // a step that is replayed after a crash has got its space before
 		err = f.awaitSpace(ctx, bytes)
@@ -624,7 +634,8 @@ func (f *feeder) apply(ctx context.Context, v *vault, step []events.JournalMessa
 		}
 		return nil
 	})
-	if store.Rejects(err) { // the replica has applied them, so it has another history
+	// The replica has applied these messages. If the vault rejects them, the two have different histories.
+	if store.Rejects(err) {
 		return fmt.Errorf("%w: %w", errEnded, err)
 	}
 	return err

@@ -125,7 +125,7 @@ func (m *Manager) newVault(id events.DirectoryID, number uint32) *vault {
 	return &vault{service: m.service, number: number, folder: store.VaultDir(m.service.Node.ReplicaDir(id), number)}
 }
 
-// add adds a vault to those that age.
+// add registers a vault of a directory, and wakes [Manager.Run], which maintains the vault from then on.
 func (m *Manager) add(id events.DirectoryID, v *vault) {
 	m.update(id, func(d *directory) {
 		vaults := append(slices.Clone(d.vaults), v)
@@ -161,7 +161,7 @@ func (m *Manager) Load() error {
 	return nil
 }
 
-// Close closes all vaults. No replica may be followed any more.
+// Close closes all vaults. The caller must have stopped following all replicas.
 func (m *Manager) Close(ctx context.Context) {
 	for _, id := range m.directories() {
 		for _, v := range m.state(id).vaults {
@@ -213,8 +213,11 @@ func (m *Manager) tick(ctx context.Context, id events.DirectoryID) time.Duration
 	}
 
 	hosted := m.settings.OwnerSettings(id).Retain > 0 && m.settings.Owner(id) == m.service.Node.Name
-	t := store.Tick{Elapsed: min(elapsed, 2*interval), Keep: keep, Interval: point, Current: hosted} // a pause is no running time
-	if m.settings.OwnerSettings(id).HasEnded() {                                                     // its points stay until the operator has chosen
+	// Points age only by running time. A much longer gap than one interval means a pause, so elapsed is capped.
+	t := store.Tick{Elapsed: min(elapsed, 2*interval), Keep: keep, Interval: point, Current: hosted}
+	// If the primary has removed the directory, the points stop ageing. None then expires before an operator has decided
+	// what becomes of the replica.
+	if m.settings.OwnerSettings(id).HasEnded() {
 		t.Elapsed = 0
 	}
 
@@ -228,7 +231,9 @@ func (m *Manager) tick(ctx context.Context, id events.DirectoryID) time.Duration
 				return err
 			})
 		}
-		if err == nil { // only the newest readable vault can be current, which keeps the vault from expiring
+		// A current vault never expires as a whole. Only the newest readable vault, which this loop meets first, can be
+		// current.
+		if err == nil {
 			t.Current = false
 		}
 		if expired || errors.Is(err, errNoPoints) {
@@ -291,7 +296,8 @@ func (m *Manager) Admit(id events.DirectoryID) error {
 	return cmp.Or(d.starved, m.service.Space.FitsBackground(0))
 }
 
-// Status describes the retention of a replica that this node hosts. It returns nil if there is to be none.
+// Status describes the retention of a replica that this node hosts. It returns nil if the replica's settings ask for no
+// retention.
 func (m *Manager) Status(id events.DirectoryID) *api.Retention {
 	if m.settings.Settings(id).Retain <= 0 {
 		return nil
@@ -380,13 +386,15 @@ func (m *Manager) clone(ctx context.Context, r api.VaultCloneRequest, _ func(rpc
 		if i < 0 {
 			return fault.New(fault.NotFound, "node %s no longer retains it", m.service.Node.Name)
 		}
-		var cloneErr error // not returned to use, because it is no reason to reopen the vault
+		// The callback does not return cloneErr to vault.use, because a failed clone is no reason to reopen the vault.
+		var cloneErr error
 		err := vaults[i].use(func(st *store.Store) error {
 			cloneErr = st.Vault().Clone(ctx, r.Position, folder, id)
 			return nil
 		})
 		return cmp.Or(err, cloneErr)
 	}
-	// A clone counts as admitted already, because it only links files, and is needed most when an attack has filled the disk.
+	// The clone's disk space is checked as for work that is already admitted. A clone only links files, and is needed
+	// most when an attack has filled the disk.
 	return api.Nothing{}, history.BuildClone(m.service, "the retained point", r.PastCloneRequest, diskspace.Admitted, build)
 }

@@ -60,7 +60,8 @@ func recordReach(st *store.Store, to events.Position) error {
 	if known && at >= to {
 		return nil
 	}
-	if !known && st.Recovering() { // it may have been applied up to any position
+	// After a crash that left no record, entries up to any position may have been applied. A new record could be too low.
+	if !known && st.Recovering() {
 		return nil
 	}
 	return st.Markers().RecordDue(uint64(to))

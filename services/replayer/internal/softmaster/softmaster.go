@@ -125,7 +125,8 @@ func (s *Manager) ensureWorker(id events.DirectoryID) *worker {
 	return s.workers[id]
 }
 
-// forget removes the worker of an empty log and returns true, unless the node is the soft master again.
+// forget removes a directory's worker, whose log is empty, and returns true. If the node has become the directory's
+// soft master again, it keeps the worker and returns false.
 func (s *Manager) forget(id events.DirectoryID) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -164,7 +165,9 @@ func (w *worker) serve(ctx context.Context, l *softlog.Log) {
 	var running sync.WaitGroup
 	running.Go(func() { w.deliver(delivering, l) })
 	w.retire(ctx, l)
-	wait.Sleep(ctx, retryBackoffMax) // let the last delivery end, or the owner would continue to list this client as away
+	// Give the last delivery time to end by itself. If its connection were cut, the owner would continue to list this
+	// soft master as a client that is away.
+	wait.Sleep(ctx, retryBackoffMax)
 	stop()
 	running.Wait()
 	w.setLog(nil)
@@ -181,6 +184,7 @@ func (w *worker) retire(ctx context.Context, l *softlog.Log) {
 		if !w.cfg.assigned(w.id) {
 			l.EndSessions()
 			writes, _ := l.Undelivered()
+			// No session reads through the log any more, so delivered writes need not wait until the copy has them.
 			l.Retire(applier.Everything)
 			if writes == 0 {
 				return
@@ -292,7 +296,8 @@ func (w *worker) deliver(ctx context.Context, l *softlog.Log) {
 			wait.Wake(w.settled)
 		},
 	}
-	// Contact the owner once even with nothing to deliver: the owner may still wait for an earlier process.
+	// Contact the owner once even with nothing to deliver. An earlier process of this node had the same client ID, and
+	// the owner may still be waiting for that client to return.
 	for ctx.Err() == nil {
 		err := deliverer.Deliver(ctx)
 		if err == nil {
@@ -331,7 +336,9 @@ func (s *Manager) Export(ctx context.Context, id events.DirectoryID, info nbd.In
 			if !errors.Is(err, softlog.ErrLagging) || !wait.Sleep(ctx, pollInterval) {
 				return device, err
 			}
-		case err != nil: // the copy alone would lack acknowledged writes
+		case err != nil:
+			// The log is not open. The copy is not served without it, because only the log may have some acknowledged
+			// writes.
 			notServed := fault.New(fault.NotReady, "image %s is not served at its soft master: %v", info.Name, err)
 			return nil, errors.Join(notServed, nbd.ErrWithheld)
 		case !wait.Sleep(ctx, pollInterval):
@@ -377,7 +384,9 @@ func (i baseImage) useIn(r *store.Store, f func(softlog.Base) error) error {
 	if err := image.CheckContent(); err != nil {
 		return err
 	}
-	i.log.Retire(r.Applied().Position) // otherwise the log could hide later writes of other clients
+	// Reads prefer the log to the store. So an applied write that stayed in the log could hide a later write of another
+	// client.
+	i.log.Retire(r.Applied().Position)
 	return f(image)
 }
 

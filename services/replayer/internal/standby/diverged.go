@@ -176,8 +176,8 @@ type LostJournals interface {
 }
 
 // salvage rescues writes after the site's journal has lost messages. This node's own NATS server may still have its old
-// replica of the journal, which lost gives access to. A closed standby shows only its last checkpoint, so salvage
-// applies the later messages from that old replica to it.
+// replica of the journal, and the parameter lost gives access to it. A closed standby shows only its last checkpoint,
+// so salvage applies the later messages from that old replica to the standby.
 //
 // If the site's journal lacks any of these messages, the standby is later found to have diverged, and is retained with
 // them. A failure is only logged, because the messages remain in the old replica.
@@ -198,9 +198,10 @@ func salvage(ctx context.Context, dir *follow.Directory, lost LostJournals) {
 	}
 }
 
-// applyLost applies to the store r the messages that continue it in lost, this node's old replica of a journal that the
-// site has partly lost. It applies a write of several messages only if all parts are there, and then checkpoints. It
-// does nothing for a copy that is incomplete or applies with a delay.
+// applyLost brings the store r up to date from this node's old replica of a journal that the site has partly lost. The
+// parameter lost gives access to that replica. applyLost applies the messages that follow the store's checkpoint, and
+// then takes a new checkpoint. A write of several messages is applied only if all its parts are there. applyLost does
+// nothing for a copy that is incomplete or applies with a delay.
 func applyLost(ctx context.Context, r *store.Store, stream string, lost LostJournals) error {
 	if _, delayed := r.Markers().RecordedDue(); delayed || !r.Complete() {
 		return nil

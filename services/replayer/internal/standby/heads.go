@@ -41,7 +41,7 @@ func (h *OwnerHeads) listen() (stop func(), err error) {
 	sub, err := h.dir.Service.Bus.Conn().Subscribe(events.HeadSubject(h.dir.ID), func(msg *nats.Msg) {
 		fact, _ := events.Unmarshal(msg.Data) // treat an undecodable head as lost
 		if head, ok := fact.(*events.HeadAdvanced); ok {
-			h.record(*head, true)
+			h.record(*head, true) // a published head counts as the newest
 		}
 	})
 	if err != nil {
@@ -94,6 +94,7 @@ func (h *OwnerHeads) queryOwner(ctx context.Context) (api.Status, error) {
 	if err != nil {
 		return status, noOwner(err)
 	}
+	// The reply does not count as the newest head, because a later head may have arrived during the request.
 	h.record(events.HeadAdvanced{Logged: status.Position, Safe: status.Safe}, false)
 	return status, nil
 }
@@ -127,7 +128,7 @@ func (h *OwnerHeads) recoverLostHead(ctx context.Context, logged events.Position
 	}
 }
 
-// openJournal opens the site's existing journal.
+// openJournal opens the site's existing journal, and records its size limit in h.JournalLimit.
 func (h *OwnerHeads) openJournal(ctx context.Context) (*bus.Log, error) {
 	ctx, cancel := context.WithTimeout(ctx, h.dir.Timeouts.OwnerRequest)
 	defer cancel()
@@ -166,7 +167,9 @@ func (h *OwnerHeads) locate(ctx context.Context, r *store.Store, hint uint64) (*
 			return nil, classifyReadError(err)
 		}
 	}
-	if safe, ok := safeAfterCheckpoint(r); ok { // the files may contain parts of the messages up to it
+	// The store's files may already contain parts of messages after its checkpoint, up to the mark safe. So the journal
+	// must continue that mark too.
+	if safe, ok := safeAfterCheckpoint(r); ok {
 		if _, err := applier.Find(ctx, journal, safe); err != nil {
 			return nil, classifyReadError(err)
 		}
@@ -185,11 +188,12 @@ func (h *OwnerHeads) find(ctx context.Context, journal *bus.Log, mark events.Mar
 	// A journal that never had a message matches any mark. Only the owner's position shows where it begins.
 	owner, err := h.queryOwner(ctx)
 	switch {
-	case err != nil && knownSequence == 0:
+	case err != nil && knownSequence == 0: // the copy knows of no earlier message, so nothing shows a loss
 		return 0, nil
 	case err != nil:
 		return 0, fmt.Errorf("the journal was recreated, and no owner reports where it begins: %w", applier.ErrLostTail)
 	case !owner.Position.Same(mark):
+		// The owner's position is the journal's beginning only while the journal is still empty.
 		if state, err := journal.State(ctx); err != nil || state.Last > 0 {
 			return 0, errors.New("it has just received its first message")
 		}

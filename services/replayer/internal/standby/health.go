@@ -159,7 +159,7 @@ func (h *healthReporter) run(ctx context.Context) {
 // Finally it updates h.dropped, which makes the standby count as faulty. That is set when the journal stops waiting,
 // and cleared only when the journal waits again and still has the messages that the standby needs.
 func (h *healthReporter) updateRegistration(ctx context.Context, condition events.Condition) error {
-	if h.filling.Load() {
+	if h.filling.Load() { // during a rebuild, the owner maintains the copy's registration
 		return nil
 	}
 	record, known := h.dir.Service.Followers.Own(h.dir.ID)
@@ -170,7 +170,8 @@ func (h *healthReporter) updateRegistration(ctx context.Context, condition event
 	if own != nil {
 		marks := own.Applier.Marks()
 		mark = marks.Committed
-		if delay, _ := h.dir.OwnerDelay(); delay > 0 { // the owner retains the delayed messages anyway
+		// Messages that a delay holds back do not count as lag, because the owner retains them anyway.
+		if delay, _ := h.dir.OwnerDelay(); delay > 0 {
 			reached -= min(reached, marks.Logged.Bytes-marks.Applied.Bytes)
 		}
 	}
@@ -213,6 +214,7 @@ func journalContinues(ctx context.Context, own *follow.Copy, mark events.Mark, t
 func (h *healthReporter) join(ctx context.Context, committed events.Mark) error {
 	record, known := h.dir.Service.Followers.Own(h.dir.ID)
 	if !known {
+		// This is a new registration, and the journal is to wait for the standby.
 		return h.announce(ctx, committed, true, true)
 	}
 	if record.Mark.Same(committed) && record.Role == events.Slave && !record.Copying {

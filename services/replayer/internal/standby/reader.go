@@ -46,7 +46,8 @@ type reader struct {
 func (r *reader) run(ctx context.Context) error {
 	backoff := wait.Backoff{First: config.RetryBackoffMin, Max: readIdleTimeout}
 	for ctx.Err() == nil {
-		r.pressed = time.Time{} // the copy may have advanced since that checkpoint
+		// Let newestHead request another checkpoint for the same head, because the copy may have advanced since the last.
+		r.pressed = time.Time{}
 		head := r.newestHead()
 		logged := r.own.Applier.Marks().Logged
 		r.own.Applier.SetSourceHead(head.Safe)
@@ -92,8 +93,9 @@ func (r *reader) newestHead() events.HeadAdvanced {
 	return head
 }
 
-// checkContinues returns [follow.ErrJournalChanged] if the journal is known not to continue logged. A journal that ends
-// earlier proves nothing, because a server may reply with stale state.
+// checkContinues returns [follow.ErrJournalChanged] if the journal is known not to continue the copy, which ends at the
+// mark logged. It returns nil if the journal continues the copy, and also if the check has proved nothing. That is so
+// if a request fails. It is also so if the journal ends before that mark, because a server may reply with stale state.
 func (r *reader) checkContinues(ctx context.Context, logged events.Mark) error {
 	journal, err := r.heads.openJournal(ctx)
 	if err == nil {
@@ -105,6 +107,7 @@ func (r *reader) checkContinues(ctx context.Context, logged events.Mark) error {
 		defer cancel()
 		var next uint64
 		next, err = applier.Find(ctx, journal, logged)
+		// The journal must also continue the copy at the very sequence number that the applier expects next.
 		if err == nil && max(next, 1) != r.own.Applier.LastSequence()+1 {
 			return follow.ErrJournalChanged
 		}
@@ -211,8 +214,9 @@ func checkNotLost(m events.JournalMessage) error {
 	return nil
 }
 
-// replayTo passes the journal's current messages to the applier, up to the given position. That needs no owner, because
-// the applier syncs the journal before it applies any of them.
+// replayTo passes the journal's current messages to the applier, up to the position to. Unlike [reader.run], it does
+// not wait for an owner to report the messages durable. The applier makes them durable itself: it syncs the journal
+// before it applies any of them.
 func replayTo(ctx context.Context, own *follow.Copy, to events.Position) error {
 	err := own.Applier.Salvage(ctx, func(end events.Position) error {
 		if own.Applier.Marks().Logged.Position >= to {

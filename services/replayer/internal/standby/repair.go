@@ -109,7 +109,9 @@ func (rp *Repairer) Rebuild(ctx context.Context) error {
 		err = errors.Join(rp.freeSpace(ctx), err)
 	}
 
-	if errors.Is(err, applier.ErrAhead) { // a server may reply with stale state
+	// The copy may only seem to be ahead of the journal, because a NATS server may reply with stale state. So the staging
+	// copy is kept.
+	if errors.Is(err, applier.ErrAhead) {
 		return err
 	}
 	journalUnusable := applier.IsJournalError(err) || errors.Is(err, errJournalLost)
@@ -135,6 +137,7 @@ func (rp *Repairer) replace(ctx context.Context) (err error) {
 	if old.Store != nil { // otherwise all data is transferred
 		defer func() { _ = old.Store.Close() }() // it was only read
 	}
+	// Only the error matters here: it means that the old files must not be replaced now, so filling need not begin.
 	if _, err := surplusOf(ctx, rp.dir, old.Store); err != nil {
 		return err
 	}
@@ -183,7 +186,9 @@ func (rp *Repairer) freeSpace(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
-	case s.exists: // a partial staging copy would only keep the disk full
+	case s.exists:
+		// The old files have writes that the owner lacks, so they stay. The staging copy then cannot be finished, and
+		// would only keep the disk full.
 		return errors.Join(ErrNoSpaceForBoth, store.DropStaging(rp.dir.Service.FS, rp.dir.Folder()))
 	}
 	if err := store.Destroy(rp.dir.Service.FS, rp.dir.Folder()); !errors.Is(err, store.ErrNotFound) {
@@ -281,7 +286,8 @@ func (rp *Repairer) fill(ctx context.Context, s *follow.Session, old *follow.Don
 			return err
 		}
 	}
-	if delay, _ := rp.dir.OwnerDelay(); delay > 0 { // record which messages the delay no longer holds back
+	// The messages up to here are applied already. Record them as due, so that the delay holds back only later ones.
+	if delay, _ := rp.dir.OwnerDelay(); delay > 0 {
 		return staging.Markers().RecordDue(next.Applier.LastSequence())
 	}
 	return nil
@@ -324,7 +330,8 @@ func (rp *Repairer) checkSpace() error {
 			return 0
 		}
 		defer func() { _ = staging.Close() }() // it was only read
-		if staging.Complete() {                // a swap may be in progress
+		// A complete staging copy may be in the middle of replacing the old files, so it does not count as space to free.
+		if staging.Complete() {
 			return 0
 		}
 		return staging.Compactor().Used()

@@ -142,6 +142,7 @@ func (sb *Standby) keepOpen(ctx context.Context) {
 		if ctx.Err() != nil || sb.Dir.Token.Revoked() {
 			return host.StopReopening()
 		}
+		// A former owner at this node may still be closing the files, so the first few locked attempts count as no fault.
 		if errors.Is(err, vfs.ErrLocked) && locked < lockedTries {
 			locked++
 			err = fmt.Errorf("%w: %w", errUnavailable, err)
@@ -172,7 +173,8 @@ func (sb *Standby) keepOpen(ctx context.Context) {
 			}
 			sb.health.setBlocked(cause)
 			waits = errors.Is(cause, errUnavailable)
-			if errors.Is(cause, ErrNoSpaceForBoth) { // each attempt briefly fills the disk
+			// The disk has no room for a new copy next to the old one. Each rebuild briefly fills it, so wait longer.
+			if errors.Is(cause, ErrNoSpaceForBoth) {
 				sb.health.set(events.CopyFaulty, cause)
 				wait.Sleep(ctx, sb.Dir.Timeouts.StuckBackoff)
 			}
@@ -229,7 +231,9 @@ func (sb *Standby) openAndServe(ctx context.Context) (err error) {
 	own := &follow.Copy{Copy: host.NewStandbyCopy(sb.Dir.Directory, r, journal, applier.Config{
 		Delay: sb.Dir.OwnerDelay, Clock: sb.Heads.primaryTime,
 		OnCommit: func(inner context.Context, mark events.Mark) error {
-			if ctx.Err() != nil { // a take-over may be waiting, and an older position only makes the journal retain more
+			// While the copy closes, the commit is not announced, because a take-over may be waiting for the close. The
+			// older position that stays on record only makes the journal retain more.
+			if ctx.Err() != nil {
 				return nil //nolint:nilerr // cancellation is a normal shutdown
 			}
 			return sb.health.announceCommitted(inner, mark)
@@ -242,7 +246,9 @@ func (sb *Standby) openAndServe(ctx context.Context) (err error) {
 	defer sb.Status.SetClosed(false)
 	defer own.End()
 
-	var ended error // the applier's error takes precedence, because this one may be its consequence
+	// ended is the error of recover or serve. A failure of the applier may have caused it, so the applier's error takes
+	// precedence.
+	var ended error
 	err = own.Applier.RunWhile(ctx, func(ctx context.Context) error {
 		ended = sb.recover(ctx, own, safe)
 		if ended == nil {
@@ -280,6 +286,8 @@ func (sb *Standby) openStore() (*store.Store, error) {
 // journal to its end, and checkpoints. The replay must reach at least safe, because a crash may have left the messages
 // up to that mark partly applied. If all this succeeds, it reports the standby healthy.
 func (sb *Standby) recover(ctx context.Context, own *follow.Copy, safe events.Mark) error {
+	// The acquire of the seat waits for the first report of health. So if the replay takes longer than replayGrace, a
+	// complete copy is presumed healthy meanwhile.
 	if own.Store.Complete() {
 		presumption := time.AfterFunc(replayGrace, sb.health.presumeHealthy)
 		defer presumption.Stop()
@@ -372,7 +380,8 @@ func (sb *Standby) describe(context.Context) (api.Status, error) {
 	if s.Position.Position > head.Logged.Position {
 		head.Logged = s.Position
 	}
-	// A silent owner writes nothing, so its last head counts as current.
+	// An owner that sends no heads writes nothing, so its last head counts as current. The time on the owner's clock is
+	// estimated as that head's time, plus the time since the head arrived.
 	ownerNow := events.InstantOf(now)
 	if head.At != 0 {
 		ownerNow = head.At + events.Instant(now.Sub(at))
@@ -440,7 +449,8 @@ func (sb *Standby) Export(ctx context.Context, name events.ImageName) (nbd.Devic
 		return nil, err
 	}
 
-	// A soft copy is read however far it lags, except during a restore, which the owner may have finished.
+	// A soft copy is read however far it lags, unless it is in the middle of a restore, when its images cannot be opened.
+	// The owner may have finished that restore, so the copy catches up first.
 	role := *sb.role.Load()
 	_, restoring := own.Store.Jobs().Find(store.Job.Restores)
 	if !role.Soft() || restoring {
@@ -473,12 +483,14 @@ func (sb *Standby) isOpening() bool {
 // awaitCaughtUp waits until the standby has applied everything that reads at the owner return now. If the owner is
 // unreachable, it returns nil at once, and the standby is read as it is. No new write is acknowledged without an owner.
 func (sb *Standby) awaitCaughtUp(ctx context.Context, own *follow.Copy) error {
-	owner, err := sb.Heads.queryOwner(context.WithoutCancel(ctx)) // an earlier option of the handshake may have used up ctx
+	// An earlier step of the NBD handshake may have used up ctx. The query must not fail for that reason, because the
+	// owner would then count as unreachable.
+	owner, err := sb.Heads.queryOwner(context.WithoutCancel(ctx))
 	if err != nil {
 		return nil //nolint:nilerr // see above
 	}
 	shown := owner.Position.Position
-	if owner.Role != events.Master { // a follower shows what it has applied, perhaps with a delay
+	if owner.Role != events.Master { // reads at a replica's owner show only what it has applied, perhaps with a delay
 		shown = owner.Applied.Position
 		own.Applier.MakeDue(shown) // a pause may have stopped this copy at an earlier position than the owner
 	}

@@ -118,7 +118,8 @@ func (q *Queue) apply(seq uint64, fact events.Fact) {
 			q.setEntry(f.Directory, e)
 		}
 	case *events.PositionsFenced:
-		if e := q.entries[f.Directory]; f.Node == "" { // only owners queue
+		// A fence without a node is for the owner's seat. Fences of standbys do not matter, because only owners queue.
+		if e := q.entries[f.Directory]; f.Node == "" {
 			e.epochMin = max(e.epochMin, f.Epoch+1)
 			q.setEntry(f.Directory, e)
 		}

@@ -50,7 +50,9 @@ func (v *verification) listV020() listFunc {
 // [store.ObjectsMax] if there is nothing more to list.
 func (v *verification) listImageV020(ctx context.Context, i int, from uint64, into rows) (next uint64, err error) {
 	image := v.views[i]
-	if image.clone { // most of what it shows is known from its parent, so look only for objects that this copy lacks
+	// Most of a clone's content is known from its parent, so the source is asked only from the first object that this
+	// copy lacks.
+	if image.clone {
 		// The loop skips the run of objects that this copy has without a gap.
 		for index := range v.own.Store.Reader().ObjectsOf([]store.View{image.View}, from) {
 			if index != from {
@@ -142,6 +144,7 @@ func (c *comparison) isKnownV020(ctx context.Context, known []store.ObjectDigest
 		return false, nil
 	}
 
+	// Request no blocks, so that the source replies with the object's version and reads no data.
 	var empty store.ObjectCopy
 	_, err = c.query(ctx, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
 		empty, err = src.FetchBlocks(ctx, c.contentRequest(nil))

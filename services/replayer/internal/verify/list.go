@@ -155,8 +155,8 @@ func (v *verification) compareObjects(ctx context.Context, list listFunc) error 
 	return group.Wait()
 }
 
-// addOwn adds to into the objects of views, with indexes in [from, to), that this copy has and the source has not
-// listed. They get a nil digest.
+// addOwn adds the objects that this copy has, but that the source has not listed, to the rows in into. They get a nil
+// digest. It looks at the given views (images and snapshots), and at the indexes in [from, to).
 func (v *verification) addOwn(into rows, views []store.View, from, to uint64) {
 	for index, having := range v.own.Store.Reader().ObjectsOf(views, from) {
 		if index >= to {

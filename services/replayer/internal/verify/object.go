@@ -118,7 +118,8 @@ func (c *comparison) alignAt(ctx context.Context, m *digestPair, release func())
 		c.read += m.local.Read
 		return true, watch.Err()
 	}
-	// The copy never had that version, unless the watch began too late to see it.
+	// The watch has not seen that version. This proves that the replica never had it only if the watch began early enough:
+	// at or before AtLeast, the position up to which the source's digest includes all entries.
 	return watch.Since <= m.source.AtLeast, nil
 }
 
@@ -155,7 +156,9 @@ func (c *comparison) reportMismatch(ctx context.Context, first digestPair) error
 	}
 	blocks := m.differing()
 	if len(blocks) == 0 {
-		if m.source.Version != first.source.Version { // else it was repaired, perhaps through another view
+		// The difference has gone. With a new version, a write has removed it. With the same version, a repair has,
+		// perhaps through another image or snapshot that shows the same blocks.
+		if m.source.Version != first.source.Version {
 			c.dir.Log.Warn("an object differed from the source's until it was written again", "image", c.view.image, "object", c.index)
 		}
 		return nil

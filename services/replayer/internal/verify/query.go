@@ -41,8 +41,9 @@ func (v *verification) queryAhead(ctx context.Context, try int, send queryFunc) 
 	return func() {}, err
 }
 
-// queryPaused pauses the local replay, and repeats the query send until the source's reply is from no earlier than this
-// copy's position. On success, the replay stays paused until release is called.
+// queryPaused pauses the local replay, and queries the source with the function send. It repeats the query until the
+// reply's position is at or after this copy's position. On success, the replay stays paused until the caller calls
+// release.
 func (v *verification) queryPaused(ctx context.Context, send queryFunc) (release func(), err error) {
 	ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
 	defer cancel()

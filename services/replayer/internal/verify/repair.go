@@ -32,6 +32,7 @@ func (c *comparison) repairObject(ctx context.Context, m digestPair) (why string
 		if fault.CodeOf(failure) == fault.Timeout {
 			return "", failure
 		}
+		// Compare again. true makes both sides read the object, instead of using remembered digests.
 		if m, err = c.align(ctx, nil, true); err != nil {
 			return "", err
 		}
@@ -45,6 +46,8 @@ func (c *comparison) repairObject(ctx context.Context, m digestPair) (why string
 			return fmt.Sprintf("%v; %s", failure, needsResync), nil
 		case failure != nil:
 			why = failure.Error()
+		// All differing blocks are good here and unproven at the source. No repair may replace them, so do not try
+		// again.
 		case m.needing(leave).Count() == len(blocks):
 			return m.states(blocks[0]).obstacle(), nil
 		default:
@@ -132,7 +135,9 @@ func (c *comparison) overwrite(ctx context.Context, here store.ReferencedLayer, 
 			return err
 		}
 		err = c.write(ctx, here, &fetched, func(ctx context.Context) (store.Repaired, error) {
-			release() // as late as possible, so that the replay does not pass the version unnoticed
+			// queryAhead may have paused the replay. It resumes as late as possible, so that it does not pass the fetched
+			// version before Overrule waits for that version.
+			release()
 			return c.own.Store.Integrity().Overrule(ctx, fetched)
 		})
 		if !errors.Is(err, store.ErrChanged) || try == overwriteTries {
@@ -178,7 +183,9 @@ func (c *comparison) recognise(ctx context.Context, here store.ReferencedLayer, 
 		return err
 	}
 	integrity := c.own.Store.Integrity()
-	if _, err := integrity.Offer(here.Layer, c.index, blocks, store.OfferOptions{Depth: store.ReadAll}); err != nil { // records the damage
+	// Repair touches only blocks that are recorded as damaged. Making an offer reads the blocks, and so records
+	// that.
+	if _, err := integrity.Offer(here.Layer, c.index, blocks, store.OfferOptions{Depth: store.ReadAll}); err != nil {
 		return err
 	}
 	trust := store.Trust{Exact: source.AllVersions(c.own.Store), LastResort: true, Unproven: true}

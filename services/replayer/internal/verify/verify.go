@@ -112,7 +112,7 @@ func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRe
 	if err := result.save(vr.dir.Service.FS, vr.dir.Folder()); err != nil {
 		vr.dir.Log.Warn("the result of a verification cannot be saved, so a restart forgets it", "error", err)
 	} else {
-		result.stored = result.Mismatches > 0
+		result.stored = result.Mismatches > 0 // save keeps a file only if differences remain
 	}
 	vr.last.Store(&result)
 	return v.found, nil
@@ -201,7 +201,7 @@ func (v *verification) run(ctx context.Context) error {
 		return err
 	}
 	if v.repair && v.found.MismatchesTotal > 0 {
-		_, err = v.own.Store.Checkpoint(ctx)
+		_, err = v.own.Store.Checkpoint(ctx) // makes the repairs durable
 	}
 	return err
 }
