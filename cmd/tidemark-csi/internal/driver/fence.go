@@ -25,8 +25,8 @@ type Fence struct {
 }
 
 // take takes a volume away from the client named holder, provided that the client is the gateway of a Kubernetes node
-// that is deleted or out of service. by does the taking, and is [volume.Site.Evict] or [volume.Site.HandOver]. Any
-// other client may still be using the volume, so take then fails with [fault.Busy].
+// that is deleted or out of service. Any other client may still be using the volume, so take then fails with
+// [fault.Busy]. The function passed as by does the taking, and is [volume.Site.Evict] or [volume.Site.HandOver].
 func (f Fence) take(ctx context.Context, id volume.ID, holder string, by func(context.Context, volume.ID, string) error) error {
 	node, ours := strings.CutPrefix(holder, f.Prefix)
 	if !ours {

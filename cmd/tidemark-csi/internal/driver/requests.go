@@ -215,7 +215,7 @@ func pageOf[T any](all []T, idOf func(T) string, token string, entriesMax int32)
 	switch {
 	case entriesMax < 0:
 		return nil, "", fault.New(fault.Usage, "max_entries is negative")
-	case token != "" && !strings.Contains(token, "/"):
+	case token != "" && !strings.Contains(token, "/"): // the id of every volume and snapshot contains a slash
 		return nil, "", status.Errorf(codes.Aborted, "%.128q is not a token of this driver", token)
 	}
 	page = slices.DeleteFunc(all, func(entry T) bool { return idOf(entry) <= token })

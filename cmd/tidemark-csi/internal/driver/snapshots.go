@@ -54,7 +54,8 @@ func describeSnapshot(s volume.Snapshot) *csi.Snapshot {
 	}
 }
 
-// DeleteSnapshot deletes a snapshot, and with the last one what is left of a deleted volume.
+// DeleteSnapshot deletes a snapshot. If that was the last snapshot of a deleted volume, the volume's image is removed
+// too.
 func (c *Controller) DeleteSnapshot(ctx context.Context, req *csi.DeleteSnapshotRequest) (*csi.DeleteSnapshotResponse, error) {
 	if err := required("snapshot id", req.GetSnapshotId()); err != nil {
 		return nil, err

@@ -44,7 +44,7 @@ type Result struct {
 	What     string  `json:"what"` // what the baseline is
 }
 
-// median returns zero for no rounds.
+// median returns the median of v, or zero if v is empty. Of two middle values, it returns the greater.
 func median(v []float64) float64 {
 	if len(v) == 0 {
 		return 0

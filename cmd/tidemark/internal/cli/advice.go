@@ -103,7 +103,9 @@ func (a *advice) flagsOf(ctx context.Context, to contexts.Context) (flags string
 		return hints.Words("--"+contextFlag, to.Name)
 	case a.cli.site.urlFile != "":
 		flags = hints.Words("--nats-url", "@"+absolute(a.cli.site.urlFile))
-	case redact.URL(to.URL()) != to.URL(): // a password is not printed: the reader gives the address again
+	case redact.URL(to.URL()) != to.URL():
+		// The URL has a password, which must not be printed. So the flags only name the site, and the user has to give
+		// its address again.
 		here := a.sites(ctx, to).here
 		flags = hints.Place{Site: here.NameOf(here.Site.Name, here.Site.UUID)}.Flags()
 	default:
@@ -144,7 +146,8 @@ func (c *cli) lookUpSites(ctx context.Context, to contexts.Context) *knownSites 
 	known := &knownSites{ownKey: to.Name != "" && hasKeyOrCA}
 	s := c.client()
 	defer s.Close()
-	if here, err := s.Outline(ctx); err == nil { // else commands keep the address that they have
+	// After an error no peers are known, so the suggested commands for other sites keep the flags that they have.
+	if here, err := s.Outline(ctx); err == nil {
 		endpoint := here.Site.Endpoint
 		known.here = here
 		if endpoint.Authority != "" || (endpoint.Auth && to.Creds == "") {
@@ -155,9 +158,9 @@ func (c *cli) lookUpSites(ctx context.Context, to contexts.Context) *knownSites 
 	return known
 }
 
-// flagsFor returns the flags with which a command that a message suggests reaches the other site at. Empty flags mean
-// that the command keeps the flags that it has. If the command cannot reach that site from this machine, so that the
-// user has to run it there, onlyAt names the site.
+// flagsFor returns the flags with which a suggested command reaches another site, the one that the parameter at
+// describes. Empty flags mean that the command keeps the flags that it has. If the command cannot reach that site from
+// this machine, the user has to run it there, and onlyAt names the site.
 func (k *knownSites) flagsFor(at hints.Place) (flags, onlyAt string) {
 	p, ok := k.here.PeerAt(at)
 	if !ok {

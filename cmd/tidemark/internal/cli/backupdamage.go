@@ -50,7 +50,8 @@ func damageAdvice(repository string, damaged []api.DamagedBackup, all []api.Back
 func hasWholeSuccessor(old api.Backup, all []api.Backup) bool {
 	return slices.ContainsFunc(all, func(b api.Backup) bool {
 		later := b.Time >= old.Time
-		if max(b.Time, old.Time).Time().After(time.Now()) { // a clock was wrong
+		// A time in the future shows that a clock was wrong, so compare the journal positions instead.
+		if max(b.Time, old.Time).Time().After(time.Now()) {
 			later = b.Position >= old.Position
 		}
 		whole := b.State == string(repo.Complete) && b.Damage == ""

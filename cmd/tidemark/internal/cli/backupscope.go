@@ -141,7 +141,7 @@ func checkRestoreFits(ctx context.Context, r repoClient, planned []*admin.Direct
 	if err != nil {
 		return err
 	}
-	disks := overview.FetchReports(ctx, b.Conn(), site.Instances, false).Disks
+	disks := overview.FetchReports(ctx, b.Conn(), site.Instances, false).Disks // false asks for full reports
 	if err := checkRoom(planned, disks); err != nil {
 		return err
 	}
@@ -156,7 +156,8 @@ func checkRestoreFits(ctx context.Context, r repoClient, planned []*admin.Direct
 	if !slices.ContainsFunc(planned, func(d *admin.DirectoryRestore) bool { return d.State == admin.RestorePlanned }) {
 		return nil
 	}
-	if lacks, _ := b.LacksServer(ctx, len(disks)); lacks { // an unknown answer refuses nothing
+	// The nodes that have reported a disk count as the running ones. A failure of this query does not fail the dry run.
+	if lacks, _ := b.LacksServer(ctx, len(disks)); lacks {
 		return fault.New(fault.NotReady, "this cluster cannot create a journal: start the node that is away, or replace it")
 	}
 	return checkNodesHaveRoom(disks)

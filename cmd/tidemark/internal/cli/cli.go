@@ -46,7 +46,9 @@ import (
 
 // Main runs the command line of this process and exits.
 func Main(timeouts server.Timeouts) {
-	if device.IsHelper(os.Args) { // a host runs many, so they build no commands and keep no heap in reserve
+	// A host may run many helper processes for block devices. To stay small, they skip the command tree, and the tuner
+	// that keeps heap in reserve.
+	if device.IsHelper(os.Args) {
 		os.Exit(device.RunHelper())
 	}
 	ctx, stop := untilSignal(context.Background())

@@ -36,9 +36,9 @@ func inTwoDirectories(snapshot, image string) (from, to events.ImageName, ok boo
 	return from, to, fromErr == nil && toErr == nil && from.DirectoryName != to.DirectoryName
 }
 
-// run creates the image to from the snapshot from, which is in another directory, and prints the new image. If the
-// target directory exists, a job copies the data, and without --wait run prints that job instead of waiting for the
-// image. If the target directory is new, run waits until it is built.
+// run clones a snapshot (from) into a new image (to) in another directory, and prints the new image. If the target
+// directory exists, a job copies the data, and without --wait run prints that job instead of waiting for the image. If
+// the target directory is new, run waits until it is built.
 func (o *cloneElsewhere) run(ctx context.Context, c *cli, from, to events.ImageName) error {
 	s := c.client()
 	defer s.Close()

@@ -421,7 +421,7 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 	switch {
 	case err != nil && !onlyServerIsKnown:
 		return err
-	case noServer != nil && !heldDirectories:
+	case noServer != nil && !heldDirectories: // the node had neither a server nor directories to remove
 		return noServer
 	case !hasServer:
 		r.cli.Infof("%s holds nothing any more: stop its processes. If a server of an outside NATS cluster leaves with it, add another first, then `nats server cluster peer-remove` it", r.node)
@@ -523,7 +523,8 @@ nodes. To grow again, start two empty nodes with new names, and restart this nod
 			return fault.New(fault.Usage, "say with --data which folder the surviving node keeps its data in")
 		}
 		cfg := natsd.Config{Name: "rescue", Dir: site.Node{Data: data}.NATSDir(), Log: c.Logger(slog.LevelError)}
-		if _, err := os.Stat(cfg.Dir); err != nil { // before the locks are created in it
+		// Check the folder first, so that no lock files are created in a wrong one.
+		if _, err := os.Stat(cfg.Dir); err != nil {
 			return fault.New(fault.NotFound, "--data %s is not the folder of a node that ran with --cluster-listen: %w", data, err)
 		}
 		release, err := server.LockAll(data)

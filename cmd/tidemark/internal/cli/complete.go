@@ -32,7 +32,7 @@ func (c *cli) addCompletion(root *cobra.Command) {
 			var kind string
 			kind, f.Usage = pflag.UnquoteUsage(f) // the shell would show the backquotes
 			completeValue := func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
-				if f.Name == contextFlag { // also the gateway's own
+				if f.Name == contextFlag { // the global flag, or the gateway's own flag of that name
 					return c.complete(cmd, "CONTEXT", args, typed)
 				}
 				if words := flagWords(f.Name); words != nil {
@@ -104,6 +104,7 @@ func (c *cli) complete(cmd *cobra.Command, kind string, args []string, typed str
 	ctx, cancel := context.WithTimeout(cmd.Context(), wait)
 	defer cancel()
 	command := commandName(cmd)
+	// With --conflicts, the argument names directories, so it is completed like that of `image list`.
 	if cmd.Flags().Changed(conflictsFlag) && strings.Contains(kind, "POOL") {
 		command = "image list"
 		kind = "POOL[/DIR]"

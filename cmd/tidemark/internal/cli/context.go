@@ -134,7 +134,7 @@ func refreshExport(store contexts.Store, name string) error {
 		return nil
 	}
 	one, err := store.Load(name)
-	if one.SSH != "" { // the exported key is gone
+	if one.SSH != "" { // a context with an ssh login stores no key, so the key that the export names is gone
 		return store.RemoveExport(name)
 	}
 	if err == nil {

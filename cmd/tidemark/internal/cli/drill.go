@@ -142,7 +142,8 @@ func (c *cli) saveDrillReport(r drill.Report, to string) (file string, _ error) 
 // guest, the notes and problems, and a summary. If the report has no guests, it prints only the problems.
 func drillReportRows(t *term.Table, r drill.Report) {
 	if len(r.Guests) == 0 {
-		further := r.Problems[min(1, len(r.Problems)):] // the command's error has the first
+		// The first problem is skipped, because the command prints it as its error.
+		further := r.Problems[min(1, len(r.Problems)):]
 		for _, problem := range further {
 			t.Message("problem: " + problem)
 		}

@@ -243,9 +243,9 @@ func resolvedText(r api.ResolvedPoint) string {
 	return r.Position.String() + " (" + exactTime(r.Time) + ")"
 }
 
-// chosenText describes chosen, the position that was found for the value asked of --at. If the user has asked for a
-// time, the text adds that the position is the last change up to that time. Times are in the local time zone, as for
-// --at.
+// chosenText describes the position that was found for --at. chosen is that position, and asked is the flag's value. If
+// the user has asked for a time, the text adds that the position is the last change up to that time. Times are in the
+// local time zone, as for --at.
 func chosenText(chosen api.ResolvedPoint, asked api.PointInTime) string {
 	text := chosen.Position.String()
 	if chosen.Time != 0 {

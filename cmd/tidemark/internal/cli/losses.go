@@ -52,14 +52,16 @@ func promotionLoss(ctx context.Context, in invocation, d api.Directory) (string,
 	if err == nil && scope.Tree && d.Ended != nil { // the promotion of a tree leaves out an ended replica
 		return "", nil
 	}
-	status, _ := in.status(ctx, d) // the peers can be asked without it
+	status, _ := in.status(ctx, d) // an error is ignored, because the peers can be asked without the status
 	if d.Role == events.Master && status.Replaced == nil {
 		return "", nil
 	}
 
 	primary, err := in.answeringPrimary(ctx, d, status, false)
 	if primary == "" {
-		if others, _ := in.site.AskPeers(ctx, d); others.Better.IsPassive() { // err says if the peers cannot be asked
+		// No primary answers. Better is another site's copy that has more than this one, if there is such a copy. The error
+		// of AskPeers is dropped, because err already says whether the peers can be asked.
+		if others, _ := in.site.AskPeers(ctx, d); others.Better.IsPassive() {
 			return admin.MoreAtText(others.Better.Site), nil
 		}
 		return "", err
@@ -283,7 +285,7 @@ func directoryContentLoss(ctx context.Context, in invocation, d api.Directory) (
 	switch {
 	case err != nil:
 		return "", err
-	case hasImages && !forcesClone: // the command is refused
+	case hasImages && !forcesClone: // the site refuses to remove a directory with images, so nothing is lost
 		return "", nil
 	case hasImages:
 		return "deletes " + contentsText(status.Contents) + " with all snapshots", nil

@@ -26,7 +26,7 @@ func addMarkVerbs(c *cli, mark *cobra.Command) {
 		Use: "remove POOL/DIR NAME", Short: "Remove a mark", Args: takes(2, 2),
 		Long: "Removes a mark, and frees what only it holds." + trees,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			_ = mark.Flags().Set("remove", "true") // it has that flag
+			_ = mark.Flags().Set("remove", "true") // cannot fail, because `mark` has the flag --remove
 			return asMark(cmd, args)
 		},
 		ValidArgsFunction: func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {

@@ -77,7 +77,8 @@ may be added before its source exists: the command warns, and the replica waits.
 				return c.followTree(ctx, s, request)
 			}
 
-			// A copy that was kept after its removal needs no source. The request reports any error of this lookup.
+			// If a removed replica's copy is still kept here, the new replica needs no source. An error of this lookup is
+			// ignored, because MirrorAdd below reports it too.
 			kept, _ := s.RemovedReplicas(ctx, admin.Scope{DirectoryName: name})
 			needsSource := len(kept) == 0
 			onlyPoolNamed := !strings.Contains(args[0], "/")
@@ -113,7 +114,7 @@ func explainNamesake(ctx context.Context, s *admin.Client, r api.Track, refusal 
 	if d, err := s.Resolve(ctx, r.DirectoryName); err != nil || d.Role != events.Master {
 		return refusal
 	}
-	copies, _ := api.MirrorPeers.Call(ctx, s, r.DirectoryName) // the refusal is true without them
+	copies, _ := api.MirrorPeers.Call(ctx, s, r.DirectoryName) // after an error, the refusal just gets no advice
 	for _, peer := range copies {
 		if peer.Other && (r.From == "" || r.From == peer.Site) {
 			return fmt.Errorf("%w, and site %s has an unrelated directory of that name, so neither can follow the other. To keep both, free the name at one site: "+
@@ -318,7 +319,7 @@ func newMirrorSet(c *cli) *cobra.Command {
 	alsoNew := cmd.Flags().Bool("also-new", false, "with a tree: also give these settings to each directory that this site gets there later")
 	synchronous := newSynchronousFlags(cmd)
 	cmd.RunE = c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
-		if *alsoNew && c.member == nil {
+		if *alsoNew && c.member == nil { // the argument names a single directory, not a tree
 			return fault.New(fault.Usage, "--also-new is for a pool or a tree: write %s", hints.Words(api.TreeName(name)))
 		}
 		request := requestedSettings(cmd.Flags(), name)
@@ -533,7 +534,9 @@ source that does not answer; a --timeout other than the default can shorten that
 			}
 			host := c.withProgress(name, "verifying "+name.String())
 			request := api.VerifyRequest{Repair: repair}
-			if c.timeout != defaultTimeout { // by default, hours of work outlast a restart of the source
+			// Only a --timeout other than the default shortens the wait for a silent source. Otherwise a restart of the
+			// source could end hours of work.
+			if c.timeout != defaultTimeout {
 				request.SilenceSeconds = c.timeout.Seconds()
 			}
 			v, err := api.MirrorVerify.Call(ctx, host, request)

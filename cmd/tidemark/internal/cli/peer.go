@@ -199,7 +199,8 @@ func siteAuthority(ctx context.Context, s *admin.Client) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	// Every node answers this request, and includes its endpoint. The request for the token reports a failure.
+	// LogDamaged is used only because every node answers it, and includes its endpoint. An error is ignored here: if
+	// the site cannot be reached, the request for the token reports that.
 	nodes, _ := api.LogDamaged.Call(ctx, b.Conn(), api.Nothing{})
 	for _, node := range nodes {
 		if node.Log != nil && node.Log.Endpoint.Authority != "" {

@@ -309,6 +309,7 @@ is left out.`,
 			if err != nil {
 				return err
 			}
+			// The argument false asks for reports on all directories, including the healthy ones.
 			daemons := daemonsOf(m, overview.FetchReports(ctx, b.Conn(), m.Site.Instances, false))
 			return c.Show(daemons, func(t *term.Table) {
 				t.Row("NODE", "SERVICES", "DIRECTORIES", "FAILURES", "RECOVERIES", "SINCE", "ERROR")

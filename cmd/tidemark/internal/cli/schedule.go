@@ -130,7 +130,8 @@ without snapshots. backup restore --at and backup serve open each such moment.`,
 		if err := schedule.Check(name, r.Settings); err != nil {
 			return err
 		}
-		if cmd.Flags().Changed("backup") && r.Settings.Backup.Repo == "" { // as from a variable that is not set
+		// An empty --backup, as from an unset shell variable, must not silently create a schedule without backups.
+		if cmd.Flags().Changed("backup") && r.Settings.Backup.Repo == "" {
 			return fault.New(fault.Usage, "--backup: the name of the repository is empty")
 		}
 		return createSchedule(ctx, c, s, scope, r)
@@ -235,7 +236,7 @@ func replacedSchedule(
 	// The new schedule replaces that one too, so merge its settings into the result.
 	ctx, cancel := context.WithTimeout(ctx, inheritedTimeout)
 	defer cancel()
-	all, _, _ = s.Schedules(ctx, scope) // the creation reports what is wrong
+	all, _, _ = s.Schedules(ctx, scope) // the list serves only for warnings, and creating the schedule reports any problem
 	for _, one := range all {
 		runsAtPrimary := one.Next != 0 && !one.BackupOnly // only a primary has a next time
 		if one.Name == r.Name && runsAtPrimary && scope.Yields(one) {

@@ -87,6 +87,7 @@ func (c *cli) reportTree(r *treeRun, rule treeRule) error {
 	}
 	c.Warn(warnings.lines("")...)
 
+	// A primary that a resync has skipped for lack of --keep counts as having the wrong role too.
 	hasRightRole := func(m *treeMember) bool { return rule.wrongRole(m.Directory) == "" && m.skipped != resyncNeedsKeep }
 	switch {
 	case len(chosen) > 0, rule.coversNew(r):

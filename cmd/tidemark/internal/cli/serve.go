@@ -356,7 +356,8 @@ func withoutSecret(key, value string) string {
 	const hidden = "xxxxx"
 	switch {
 	case strings.HasPrefix(value, "@"): // the name of a file
-	case key == "notify", key == "heartbeat": // a password with a slash would look like the host
+	case key == "notify", key == "heartbeat":
+		// The host is hidden too. If a password contains a slash, a URL parser takes a part of it for the host.
 		if scheme, _, isURL := strings.Cut(value, "://"); isURL {
 			return scheme + "://" + hidden
 		}

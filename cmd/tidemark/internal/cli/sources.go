@@ -66,9 +66,9 @@ func (s *sources) locate(err error) error {
 	return err
 }
 
-// warn logs a warning for each setting that a process starts with although it is probably not meant. Those are values
-// of the configuration file that the environment overrides, and values that are almost certainly mistakes, including
-// those in doubts.
+// warn logs a warning for each setting that is probably not what the operator meant. Those are values of the
+// configuration file that the environment overrides, and values that are almost certainly mistakes. doubts has further
+// such mistakes, which the caller has found.
 func (s *sources) warn(log *slog.Logger, doubts []error) {
 	for _, warning := range s.origins.Overrides() {
 		log.Warn("the environment overrides the configuration file", "detail", warning)

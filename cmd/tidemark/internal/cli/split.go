@@ -24,8 +24,8 @@ const sharedWritesTimeout = 3 * time.Second
 // forced promotion, gateways send their recent writes to the new primary again, so both sites have those writes, and
 // neither would lose them. omitSharedWrites takes them out of the figures.
 //
-// The hosts count those writes, because they compare the two sites every few seconds, and finding the shared writes
-// means reading both journals. If the correction fails, the hosts' figures stay.
+// The figures come from the hosts, which do not make this correction. It means reading both journals, which is too
+// costly for a comparison that they repeat every few seconds. If the correction fails, the hosts' figures stay.
 func (c *cli) omitSharedWrites(ctx context.Context, s *admin.Client, states []overview.Mirror) {
 	ctx, cancel := context.WithTimeout(ctx, sharedWritesTimeout)
 	defer cancel()

@@ -54,7 +54,8 @@ func addSynonyms(root *cobra.Command) {
 
 func alsoRemove(cmd *cobra.Command) { cmd.Aliases = append(cmd.Aliases, "remove", "rm") }
 
-// sameFlag returns a synonym that adds the flag called usual as another name for the command's flag called own.
+// sameFlag returns a synonym that gives one of a command's flags a second name. The parameter own is the flag's
+// existing name, and usual is the name to add.
 func sameFlag(usual, own string) synonym {
 	return func(cmd *cobra.Command) {
 		f := cmd.Flags().Lookup(own)

@@ -84,7 +84,8 @@ complete. The restore continues if this command is interrupted.`,
 			if err != nil {
 				return err
 			}
-			// Only another directory is created. Creating this one would take the name from an ended replica.
+			// The target directory is created only if it is not the removed image's own. That one may be a replica that has
+			// ended, and a new directory would take its name.
 			if into.DirectoryName != name.DirectoryName {
 				if err := s.EnsureDirectory(reqCtx, into.DirectoryName); err != nil {
 					return err

@@ -65,7 +65,8 @@ func printable(r rune) rune {
 	return r
 }
 
-// layout formats consecutive rows: as a table if the first is an upper-case header, and otherwise as keys and values.
+// layout formats consecutive rows. They are a table if the first row is an upper-case header, unless its second column
+// is VALUE. Otherwise they are keys and values.
 func layout(rows [][]string, width int) string {
 	if len(rows) == 0 {
 		return ""

@@ -206,7 +206,8 @@ func (p Plan) measure(ctx context.Context, s Server, load Load) (got sample, err
 	err = p.step(ctx, s, func(ctx context.Context) (err error) {
 		got, err = p.drive(ctx, s, load)
 		got.replicaShare = shareOfCPUs(processorTime(s.ReplicaPIDs)-replicaBefore, time.Since(began), runtime.NumCPU())
-		got.processor += processorTime(s.PIDs) - cpuBefore // an import has already counted its command
+		// After an import, got.processor already has the time of the import command. The server's time is added.
+		got.processor += processorTime(s.PIDs) - cpuBefore
 		got.gatewayProcessor = processorTime(s.GatewayPIDs) - gatewayBefore
 		return err
 	})
@@ -271,7 +272,8 @@ func (p Plan) step(parent context.Context, s Server, work func(context.Context) 
 	return nil
 }
 
-// awaitIdle waits for the work that follows a checkpoint, like trimming the journal and collecting garbage.
+// awaitIdle waits, for a limited time, until the processes use almost no processor time. A server is then done with the
+// work that follows a checkpoint, like trimming the journal and collecting garbage.
 func awaitIdle(ctx context.Context, pids []int) {
 	for range idlePollsMax {
 		before := processorTime(pids)

@@ -170,7 +170,8 @@ func pathIn(f *pflag.Flag, value string) (string, bool) {
 		return strings.CutPrefix(value, "@")
 	case kind == "NAME=FILE":
 		_, path, ok := strings.Cut(value, "=")
-		return strings.TrimLeft(path, " \t"), ok && !strings.Contains(path, "://") // as a path, a URL would be quoted with its secret
+		// A URL does not count as a path. Otherwise an error about that path would print the URL with its secret.
+		return strings.TrimLeft(path, " \t"), ok && !strings.Contains(path, "://")
 	default:
 		return value, kind == "file" || kind == "folder"
 	}

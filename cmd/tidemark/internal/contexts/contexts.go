@@ -80,7 +80,8 @@ var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}$`)
 // CheckName rejects a name that is not safe as a file's name and as a word of a shell.
 func CheckName(name string) error {
 	if !validName.MatchString(name) || strings.Contains(name, "..") {
-		if len(name) > 64 { // it may be a token in the wrong place
+		// So long a name may be a secret token that was given by mistake, so the error shows only its start.
+		if len(name) > 64 {
 			name = name[:8] + "…"
 		}
 		return fault.New(fault.Usage, "context name %q: use at most 64 letters, digits and single . - _ @, and begin with a letter or digit", name)
@@ -121,7 +122,8 @@ func (s Store) Load(name string) (Context, error) {
 		return Context{}, fault.New(fault.Usage, "context %s cannot be read: %w", name, err)
 	}
 	c := Context{Name: name}
-	if json.Unmarshal([]byte(text), &c) != nil || len(c.URLs) == 0 { // the decoder's error could quote a password
+	// The message leaves out the decoder's error, which could quote a password from the file.
+	if json.Unmarshal([]byte(text), &c) != nil || len(c.URLs) == 0 {
 		return Context{}, fault.New(fault.Usage, "context %s is damaged: %s is not JSON with a list of urls; `tidemark context remove %s` removes it", name, file, name)
 	}
 	for _, path := range []*string{&c.Creds, &c.CA} {
@@ -179,7 +181,8 @@ func (s Store) Add(d Draft, replace bool) error {
 	if err != nil {
 		return fmt.Errorf("store context %s: %w", d.Name, err)
 	}
-	defer func() { _ = os.RemoveAll(work) }() // a folder that is left is never read
+	// If the removal fails, the leftover folder is harmless, because nothing reads it.
+	defer func() { _ = os.RemoveAll(work) }()
 
 	next := filepath.Join(work, "next")
 	previous := filepath.Join(work, "previous")

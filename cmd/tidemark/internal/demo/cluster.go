@@ -264,7 +264,8 @@ func (d *clusterDemo) write(ctx context.Context, until <-chan struct{}) error {
 
 // openWritable opens the image at a node. It returns nil unless that node accepts writes.
 func (d *clusterDemo) openWritable(ctx context.Context, s *site) *nbdclient.Conn {
-	ctx, cancel := context.WithTimeout(ctx, 2*pollInterval) // another node may be quicker
+	// Give up soon, because another node may accept writes earlier than this one.
+	ctx, cancel := context.WithTimeout(ctx, 2*pollInterval)
 	defer cancel()
 	conn, err := nbdclient.Dial(ctx, "unix", s.socket(), d.image.String())
 	if err == nil && conn.ReadOnly() {

@@ -189,7 +189,8 @@ func (p *product) start(ctx context.Context) (err error) {
 	return nil
 }
 
-// createImages creates an image in each directory of the state.
+// createImages creates an image of the given name in each directory of the benchmark's set-up (p.state), and adds the
+// images to p.images.
 func (p *product) createImages(ctx context.Context, name string) error {
 	for i := range p.state.Images() {
 		image := events.ImageName{DirectoryName: events.DirectoryName{Pool: comparePool, Path: "/d" + strconv.Itoa(i)}, Image: name}
@@ -219,7 +220,8 @@ func (p *product) startSite(ctx context.Context, name string, size int, more ...
 			return nil, nil, err
 		}
 	}
-	if p.mirrorsGuest() { // --listen brings keys and TLS
+	// With --listen, the site requires keys and TLS, as in the set-up of the KVM guide.
+	if p.mirrorsGuest() {
 		address, err := freeport.Reserve(ctx)
 		if err != nil {
 			return nil, nil, err

@@ -223,7 +223,9 @@ func (b *testbed) startColumn(ctx context.Context, p Column, state compare.State
 	for g := 1; g < len(servers); g++ { // a gateway is compared with its own site, and with the first product's gateway
 		servers[g].Against = append(b.sameColumn(against, p, servers[g]), p.Name)
 	}
-	if state.Guest && p.Build == "" { // an empty Build is this program; another build may lack the flags
+	// Only this program (an empty Build) also runs with a replica, because another build may lack the flags for
+	// that.
+	if state.Guest && p.Build == "" {
 		mirrored, err := b.startMirrored(ctx, p, state)
 		if err != nil {
 			return nil, fmt.Errorf("with a replica: %w", err)
@@ -359,7 +361,9 @@ func (b *testbed) explainSince(first int) func(error) error {
 // explainByChildren adds the exit status and the end of the log of each child to an error, because the logs are about
 // to be removed.
 func explainByChildren(processes []*child, err error) error {
-	time.Sleep(pollInterval) // a process's sockets close before it is reaped
+	// A dying process closes its sockets, which may have caused err, before its exit status is known. So wait a
+	// moment.
+	time.Sleep(pollInterval)
 	for _, process := range processes {
 		if wait.Fired(process.ended) {
 			err = fmt.Errorf("%w; the server has ended with %v", err, process.err) //nolint:errorlint // it may be nil

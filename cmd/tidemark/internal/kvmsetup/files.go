@@ -70,7 +70,8 @@ func (s setup) appendLine(name, line string) error {
 		return err
 	}
 	if _, err = file.WriteString("\n" + line + "\n"); err != nil {
-		err = errors.Join(err, file.Truncate(int64(len(text)))) // a part of the line would be another setting
+		// Undo the write, because a part of the line could be read as a different setting.
+		err = errors.Join(err, file.Truncate(int64(len(text))))
 	}
 	return errors.Join(err, file.Sync(), file.Close())
 }

@@ -171,14 +171,15 @@ func (s setup) allowInAppArmor(ctx context.Context) error {
 		return err
 	}
 	rules := "/etc/apparmor.d/local/abstractions/libvirt-qemu"
-	if strings.Contains(text, "libvirt-qemu.d") {
+	if strings.Contains(text, "libvirt-qemu.d") { // the shipped rules include a folder of further rules
 		rules = shipped + ".d/tidemark"
 	}
 	if err := s.addLine(rules, device.GatewayDefault+" rw,"); err != nil {
 		return err
 	}
 
-	loaded, _ := s.read("/sys/kernel/security/apparmor/profiles") // a container may not read it, and confines no guests
+	// In a container this file may be unreadable. AppArmor confines no guests there, so no profile needs a reload.
+	loaded, _ := s.read("/sys/kernel/security/apparmor/profiles")
 	profiles := guestProfile.FindAllString(loaded, -1)
 	slices.Sort(profiles)
 	for _, profile := range slices.Compact(profiles) {

@@ -125,7 +125,8 @@ func (h host) query(ctx context.Context, into any, command ...string) error {
 	return fault.New(failed.Error.Code, "at %s: %s", h.label, failed.Error.Message)
 }
 
-// decode reads JSON. It skips the lines before that, which a login's shell may print.
+// decode parses the JSON at the end of a command's output. It skips any lines before the JSON, which the shell of an
+// ssh login may have printed.
 func decode(text string, into any) error {
 	for {
 		_, rest, more := strings.Cut(text, "\n")

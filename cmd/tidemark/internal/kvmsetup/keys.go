@@ -119,7 +119,8 @@ func (st store) ensure(ctx context.Context, g grant) error {
 	if err := st.failure(st.run(ctx, invited.Token+"\n", add...)); err != nil {
 		return err
 	}
-	if st.folder == gatewayFolder { // at once, because a running gateway may read them
+	// Let the gateway's user read the new key at once, because a running gateway may load it at any time.
+	if st.folder == gatewayFolder {
 		if err := st.giveKeysToGateway(ctx); err != nil {
 			return err
 		}

@@ -64,7 +64,8 @@ type setup struct {
 
 // Main runs a command line at this host, and returns its exit code.
 func Main(args []string) int {
-	hostname, _ := os.Hostname() // only messages have it
+	// The error is ignored, because the name is used only in messages.
+	hostname, _ := os.Hostname()
 	s := setup{
 		machine: thisMachine{}, root: "/", hostname: hostname, isRoot: os.Geteuid() == 0,
 		in: os.Stdin, out: os.Stdout, messages: os.Stderr,

@@ -90,7 +90,8 @@ func (s setup) notifiedHost(login string) (host, error) {
 	return s.there(login)
 }
 
-// urlsOf returns the lines of a URL or of @FILE.
+// urlsOf returns the URLs that an argument gives, one on each line. The argument is either one URL, or @FILE for a file
+// that lists them.
 func urlsOf(given string) (string, error) {
 	name, isFile := strings.CutPrefix(given, "@")
 	if !isFile {
@@ -149,13 +150,14 @@ func (s setup) stageURLs(ctx context.Context, siteName, setting string) error {
 // useURLs puts the files of notification and heartbeat URLs that [setup.stageURLs] has prepared in place, and restarts
 // the site so that it reads them.
 func (s setup) useURLs(ctx context.Context, siteName string) error {
-	s.nameExposed(ctx)
+	s.nameExposed(ctx) // warns of the guests to which the restart would give I/O errors
 	for _, setting := range []string{settingNotify, settingHeartbeat} {
 		file := urlFile(siteName, setting)
 		if err := os.Rename(s.path(file+".new"), s.path(file)); err != nil {
 			return err
 		}
-		if err := privatefile.SyncName(s.path(file)); err != nil { // the site would send nothing without it
+		// Make the rename durable. If a power cut lost the file, the site would send nothing.
+		if err := privatefile.SyncName(s.path(file)); err != nil {
 			return err
 		}
 		if err := s.setVariable(siteSettings(siteName), urlVariable(setting), "@"+file); err != nil {

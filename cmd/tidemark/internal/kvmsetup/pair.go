@@ -44,6 +44,7 @@ func (s setup) pair(ctx context.Context, pool, login string) error {
 	if err := s.equipForDrills(ctx, here); err != nil {
 		return err
 	}
+	// The argument false keeps an existing context, even if it is for an earlier site of the same name.
 	return s.reach(ctx, here, there, login, false)
 }
 
@@ -97,7 +98,8 @@ func (s setup) follow(ctx context.Context, pool string, follower, source site) e
 	}
 	s.sayf("%s follows pool %s of %s", follower.Name, pool, source.Name)
 
-	// After a fail-over the source has the replicas. It may run an earlier release, which protects guests all the same.
+	// Turn automatic resyncs on at both sites, because after a fail-over the source has the replicas. A site with an
+	// earlier release may refuse the setting. That is only a warning, because the guests are protected without it.
 	for _, at := range []site{source, follower} {
 		if err := at.resyncByDefault(ctx, pool); err != nil {
 			s.warnf("%s: %v", program, err)
@@ -214,7 +216,8 @@ func (s setup) reach(ctx context.Context, from, to site, login string, renew boo
 	return nil
 }
 
-// checkReaches fails unless the context of a site's name logs in at that site.
+// checkReaches fails unless the stored context that is named after the site to really leads to that site, and can log
+// in there.
 func (st store) checkReaches(ctx context.Context, to identity) error {
 	has, err := st.find(ctx, to.Name)
 	if err != nil {

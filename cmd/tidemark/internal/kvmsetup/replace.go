@@ -148,6 +148,7 @@ func (s setup) confirmPair(ctx context.Context, pool string, here, there site) e
 // reinstalled. Root here gets a context with the ssh login of this command. At the other host, only an existing context
 // over ssh is renewed, with the login that it already has.
 func (s setup) renewContexts(ctx context.Context, here, there site) error {
+	// The argument true lets reach replace a context that still leads to the lost site.
 	if err := s.reach(ctx, here, there, there.login, true); err != nil {
 		return err
 	}
@@ -269,7 +270,9 @@ func orphans(all []directory, lost string) (promotable, others []string) {
 func (r succession) checkReplicas(ctx context.Context) (kept []string, _ error) {
 	var waiting, commands []string
 	for _, pool := range r.lost.Pools {
-		if r.survivor.shares(pool, r.successor.identity) { // an earlier run has checked it, and the name is the successor's now
+		// If the reinstalled site is a peer already, an earlier run has checked this pool. The lost site's name now means
+		// the reinstalled site there, so replicas of that site would be mistaken for replicas of the lost one.
+		if r.survivor.shares(pool, r.successor.identity) {
 			continue
 		}
 		var all []directory

@@ -200,7 +200,7 @@ func readHTTPToken(file string) (string, error) {
 }
 
 // readSecretWord returns the secret in a file, which must be one word of bytesMin to bytesMax bytes. It returns "" if
-// file is empty. Error messages name the flag that gave the file, and call the secret by the noun in what.
+// no file is named. flag and what are for error messages: the flag that named the file, and a noun for the secret.
 func readSecretWord(flag, file, what string, bytesMin, bytesMax int) (string, error) {
 	if file == "" {
 		return "", nil
@@ -423,6 +423,7 @@ func (p *process) checkSiteKey(ctx context.Context) error {
 	}
 	info, err := api.LogInfo.Call(ctx, api.ToSite(p.bus.Conn()), api.Nothing{})
 	if err != nil || info.SiteKey == "" || info.SiteKey == p.creds.dialer.Public() {
+		// The keys match, or there is no site key to compare with.
 		return nil //nolint:nilerr // an outside server, or release 0.1.0
 	}
 	site, err := peerWithAuth(ctx, p.bus)

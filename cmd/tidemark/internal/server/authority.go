@@ -83,7 +83,8 @@ func (p *process) storeAuthority() error {
 		}
 		return nil
 	}
-	if stored, _ := os.ReadFile(file); string(stored) == text { // a full disk must not prevent a restart
+	// An unchanged file is not written again, so that a full disk does not prevent a restart.
+	if stored, _ := os.ReadFile(file); string(stored) == text {
 		return nil
 	}
 	err := privatefile.Replace(file, text)

@@ -37,7 +37,8 @@ func (b *backupFlags) register(f *pflag.FlagSet) {
 	f.StringArrayVar(&b.given, "backup-repo", nil, "`NAME=FILE`: a backup repository, and the TOML or YAML file with its URL and secrets; may be repeated")
 }
 
-// check reads the repositories' files. It contacts no repository, because a site must start while one is unreachable.
+// check parses the values of --backup-repo into b.files, and reads each repository's file. It contacts no repository,
+// because a site must start while one is unreachable.
 func (b *backupFlags) check() error {
 	paths, err := parseRepos(b.given)
 	b.files = map[string]*repoFile{}
@@ -65,7 +66,8 @@ func parseRepos(values []string) (map[string]string, error) {
 		switch {
 		case !isRepoName(name) || path == "":
 			return nil, fault.New(fault.Usage, "--backup-repo: write NAME=FILE, with %s", repoNameRule)
-		case strings.Contains(path, "://"): // it may have a secret, so it is not quoted
+		case strings.Contains(path, "://"):
+			// A URL may contain a secret, so the error does not repeat it.
 			return nil, fault.New(fault.Usage, "--backup-repo %s: give a file, not a URL: that goes into the file, as url", name)
 		case paths[name] != "":
 			return nil, fault.New(fault.Usage, "--backup-repo: %s is given twice", name)

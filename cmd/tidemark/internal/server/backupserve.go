@@ -75,7 +75,8 @@ func (cfg *Backups) Run(ctx context.Context, file string, timeouts program.Timeo
 		return err
 	}
 	if cfg.scratch != "" {
-		if err := os.MkdirAll(cfg.scratch, 0o700); err != nil { // it gets the backups without their encryption
+		// The folder is private, because it will hold decrypted copies of backups.
+		if err := os.MkdirAll(cfg.scratch, 0o700); err != nil {
 			return fault.New(fault.Usage, "--scratch: %w", err)
 		}
 	}
@@ -155,7 +156,8 @@ func (r *repoReader) connect(ctx context.Context) (backupserve.Repository, error
 	access, err := r.file.access()
 	unusableOrUnchanged := access == nil || access == r.access
 	switch {
-	case r.opened != nil && unusableOrUnchanged: // the loss of the file must not stop a guest
+	case r.opened != nil && unusableOrUnchanged:
+		// A guest may be running from this repository. It must not stop just because the file can no longer be read.
 		return r.opened, nil
 	case err != nil:
 		return nil, err

@@ -169,8 +169,8 @@ func (cfg *Config) natsCluster() *natsd.Cluster {
 		Name: cfg.site, Listen: c.listen, Routes: c.join, Zone: c.zone, Secret: c.secret,
 		FailureTimeout: cfg.failureTimeout(),
 	}
-	// The stamp is a file that reveals that the data folder was replaced by an older copy. Like the guestbook, it must
-	// stay out of backups, so it is kept next to the guestbook.
+	// The stamp is a file that reveals that the data folder was replaced by an older copy, so it must stay out of
+	// backups. It is kept next to the guestbook, the file of admitted users, which lies outside the data folder too.
 	if book, err := cfg.guestbookFile(); err == nil {
 		cluster.ExternalStamp = book + ".stamp"
 	}

@@ -192,7 +192,7 @@ func hostName() string {
 	return "node"
 }
 
-// checkServices rejects unknown services, and sorts cfg.services into stopping order.
+// checkServices rejects unknown services, and sorts cfg.services into the order in which the services are stopped.
 func (cfg *Config) checkServices() error {
 	for i, s := range cfg.services {
 		cfg.services[i] = strings.TrimSpace(s)
@@ -305,8 +305,9 @@ type flagNeed struct {
 	what  string // what is missing, and what to do about it
 }
 
-// flagNeeds lists the preconditions. The first that matches a flag applies. --nbd has none: a process without images
-// opens no NBD listener, as its ready line shows.
+// flagNeeds lists the preconditions without which a flag would be ignored. A name that ends in "-" is a prefix, and
+// only the first entry that matches a flag applies. --nbd has no entry: a process without images opens no NBD listener,
+// and the line that it prints when ready shows that.
 func flagNeeds() []flagNeed {
 	runs := func(service string) func(*Config) bool {
 		return func(cfg *Config) bool { return cfg.serves(service) }

@@ -42,7 +42,8 @@ func (cfg *Config) Doubts() []error {
 	case public.configured():
 		address := net.JoinHostPort(public.host, public.port)
 		listeners = append(listeners, listener{"listen", address})
-		if !overlap(address, cfg.natsListen) { // or else one socket serves both
+		// If --listen and --nats-listen overlap, one socket serves both, so that is no conflict.
+		if !overlap(address, cfg.natsListen) {
 			listeners = append(listeners, listener{"nats-listen", cfg.natsListen})
 		}
 	case cfg.NATSURL == "":

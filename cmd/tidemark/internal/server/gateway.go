@@ -198,7 +198,8 @@ func (cfg *Gateway) serve(ctx context.Context, timeouts program.Timeouts, log *s
 		return err
 	}
 	if web != nil {
-		defer func() { _ = web.Close() }() // its server has closed it, unless the start fails
+		// The HTTP server closes this listener itself. This call is for a failure before that server runs.
+		defer func() { _ = web.Close() }()
 	}
 	listeners := stay.Listeners
 	if listeners == nil {

@@ -73,7 +73,7 @@ func (h *gatewayHTTP) serve(
 		Token: h.token, Names: h.flags.httpNames(), AnyName: h.tls != nil,
 		Ready: []telemetry.Check{
 			{Name: "connection", Test: func() error { return checkAnyConnected(client.Sites()) }},
-			// Probes need no token, so they show no address that the token protects.
+			// Health checks are answered without the token. So if there is a token, their errors must not reveal the sites' URLs.
 			{Name: "credentials", Test: func() error { return checkNoneRefused(client.Sites(), h.token == "") }},
 		},
 	})

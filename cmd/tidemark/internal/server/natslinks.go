@@ -36,7 +36,8 @@ func (cfg *Config) checkLinks(ctx context.Context, all []monitorReply, cluster s
 	var queries sync.WaitGroup
 	for i, url := range cfg.monitors() {
 		if cluster != "" && all[i].Cluster.Name == cluster {
-			queries.Go(func() { pages[i], _ = queryMonitor[routez](ctx, url, "/routez") }) // a silent server is a fault of its own
+			// The error is dropped, because a server that does not answer is reported as a separate fault.
+			queries.Go(func() { pages[i], _ = queryMonitor[routez](ctx, url, "/routez") })
 		}
 	}
 	queries.Wait()

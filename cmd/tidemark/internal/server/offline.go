@@ -39,7 +39,8 @@ func (cfg *Config) mayStartOffline(founded bool) bool {
 func (cfg *Config) planOffline(cause error) natsAddresses {
 	localHost, _, _ := net.SplitHostPort(cfg.natsListen) // checked with the flags
 	if isWildcard(localHost) {
-		return cfg.planAddresses(nil) // the name makes no difference
+		// --nats-listen covers all addresses of this host, so it does not matter what --listen resolves to.
+		return cfg.planAddresses(nil)
 	}
 	plan := natsAddresses{bound: "127.0.0.1:0", offline: cause} // the server is not healthy without a listener of its own
 	if isLoopback(localHost) {

@@ -196,13 +196,15 @@ func (p *process) open(ctx context.Context) error {
 			return err
 		}
 		p.nbd = append(p.nbd, l)
-		p.undo = append(p.undo, func() { _ = l.Close() }) // unused
+		// The listener is closed here only after a failed startup, so the error of Close does not matter.
+		p.undo = append(p.undo, func() { _ = l.Close() })
 	}
 	if p.cfg.http != "" {
 		if p.http, err = listen(ctx, p.cfg.http); err != nil {
 			return err
 		}
-		p.undo = append(p.undo, func() { _ = p.http.Close() }) // unused
+		// The same holds for the HTTP listener's Close.
+		p.undo = append(p.undo, func() { _ = p.http.Close() })
 	}
 	return p.serveStartupProbes(ctx)
 }

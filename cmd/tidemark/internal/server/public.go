@@ -74,7 +74,8 @@ func isHostName(host string) bool {
 
 func isWildcard(host string) bool { return host == "" || net.ParseIP(host).IsUnspecified() }
 
-// checkPublic validates --listen, together with the flags that it depends on.
+// checkPublic validates --listen, together with the flags that it depends on. It also stores the host and the port of
+// --listen in cfg.public.
 func (cfg *Config) checkPublic() (err error) {
 	f := &cfg.public
 	f.given = strings.TrimSpace(f.given)
@@ -84,6 +85,7 @@ func (cfg *Config) checkPublic() (err error) {
 	if cfg.NATSURL != "" {
 		return fault.New(fault.Usage, "--listen opens the embedded NATS server, --nats-url uses an outside one: give one of them")
 	}
+	// These arguments check only the address's syntax. Whether other hosts may reach it is checked below.
 	if err := checkListener("nats-listen", cfg.natsListen, "", true); err != nil {
 		return err
 	}
@@ -184,7 +186,7 @@ func (p *process) natsAddresses(ctx context.Context) (plan natsAddresses, err er
 	if plan, err = p.resolvePublic(ctx); err != nil {
 		return plan, err
 	}
-	ctx = context.WithoutCancel(ctx) // its deadline is for the lookup
+	ctx = context.WithoutCancel(ctx) // the deadline of ctx limits only the name lookup above
 	if err := checkAddressFree(ctx, plan.bound); err != nil {
 		return plan, f.explain(plan.bound, err)
 	}

@@ -43,7 +43,8 @@ func (p *process) checkMounted(context.Context) error {
 	_, storeErr := os.Stat(p.natsDir())
 	if bookErr == nil && errors.Is(storeErr, fs.ErrNotExist) {
 		if evidence, err := site.Examine(p.cfg.data); err != nil || evidence.Founded() {
-			return err // examine reports what else is missing
+			// If the folder still records its site, err is nil, and [process.examine] reports the missing streams.
+			return err
 		}
 		return fault.New(fault.NotReady, "%s holds no site, but %s shows that it did: is a volume not mounted? To create a new, empty site there, remove that file or start once with --new-site",
 			p.cfg.data, file)
@@ -57,6 +58,7 @@ func (p *process) checkMounted(context.Context) error {
 // backup. The streams of an external server or of a cluster need not be in this folder, so joinSite checks those later.
 func (p *process) examine(context.Context) error {
 	if p.cfg.NATSURL == "" {
+		// First finish any change of the streams' files that a crash has interrupted.
 		if err := natsd.Settle(natsd.Config{Dir: p.natsDir(), Log: p.log}); err != nil {
 			return err
 		}
@@ -85,7 +87,9 @@ func (p *process) streamsLocation() string {
 
 // joinSite reads or creates the site's identity, and records it in the data folder.
 func (p *process) joinSite(ctx context.Context) (site.Site, error) {
-	if p.nats == nil || p.member() != nil { // otherwise examine has checked the streams
+	// With an external NATS server or a cluster, check now that the site's streams exist. For a single embedded server,
+	// examine has checked that already.
+	if p.nats == nil || p.member() != nil {
 		if err := p.evidence.Demand(p.streamsLocation(), site.HeldBy(ctx, p.bus)); err != nil {
 			return site.Site{}, err
 		}
