@@ -113,7 +113,8 @@ func (c *closing) run(ctx context.Context, end func(context.Context) error) erro
 		defer close(c.done)
 		return public(end(ctx))
 	}
-	if !wait.Receive(ctx, c.done) && !wait.Fired(c.done) { // if both have ended, the close counts
+	// If the first call has finished and ctx has ended too, the result is nil.
+	if !wait.Receive(ctx, c.done) && !wait.Fired(c.done) {
 		return ctx.Err()
 	}
 	return nil
@@ -266,6 +267,7 @@ func (d *Directory) Open(ctx context.Context, image string) (*Image, error) {
 		return nil, public(err)
 	}
 	i := &Image{image: opened, closing: newClosing()}
+	// Checking an empty write refuses an image that is read-only. Take then gets the right to write.
 	err = i.check(0, 0, true)
 	if err == nil {
 		err = public(opened.Take(ctx))

@@ -57,6 +57,7 @@ func (v view) check(off int64) error {
 	if off < 0 {
 		return refuse(fault.Usage, "the offset %d is negative", off)
 	}
+	// For a read of zero bytes at offset zero, the image's check fails only if the image is closed.
 	if err := v.image.check(0, 0, false); err != nil {
 		return err
 	}

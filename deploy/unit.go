@@ -47,8 +47,8 @@ func ReadUnit(dir, name string) (Unit, error) {
 	return u, nil
 }
 
-// dropIns names the folders of a unit's drop-ins, the most general first: each dash of
-// the name ends a prefix that has one.
+// dropIns returns the folders that may hold a unit's drop-ins, the most general first. Besides the unit's own folder,
+// there is one for each prefix of its name that ends in a dash: a-b.service also reads a-.service.d.
 func dropIns(name string) []string {
 	stem, kind := strings.TrimSuffix(name, filepath.Ext(name)), filepath.Ext(name)
 	folders := []string{name + ".d"}
@@ -110,8 +110,8 @@ var (
 	wholeWord = regexp.MustCompile(`^\$([A-Za-z_][A-Za-z0-9_]*)$`)
 )
 
-// Command returns the words of ExecStart with its specifiers and variables filled in: a
-// ${NAME} stands for one word or a part of it, a $NAME that is a word for as many as it has.
+// Command returns the words of ExecStart with its specifiers and variables filled in. ${NAME} is replaced within its
+// word. $NAME must be a whole word, and is replaced by all the words of its value.
 func (u Unit) Command(specifiers, variables map[string]string) ([]string, error) {
 	var missing []string
 	lookUp := func(name, key string, in map[string]string) string {

@@ -113,6 +113,7 @@ func (c *Client) createCarried(ctx context.Context, s api.Schedule) error {
 		if a.Err != nil {
 			return a.Err
 		}
+		// Held snapshots count too: they have expired, and stay only while they are protected or in use.
 		if len(a.Reply.Removed)+len(a.Reply.Held)+len(a.Reply.RemovedBackups) > 0 {
 			return fmt.Errorf("it would remove snapshots or backups of %s", a.Directory.Name)
 		}
@@ -147,7 +148,8 @@ func (c *Client) protection(ctx context.Context, scope Scope, pool string, timeo
 
 	for _, a := range CallHosts(ctx, c, p.directories, api.DirectoryStatus) {
 		schedules, err := schedulesOf(a)
-		if err != nil { // the move reports a directory that does not answer
+		// The directory is skipped silently, because the move itself reports a directory that does not answer.
+		if err != nil {
 			continue
 		}
 		p.backups = append(p.backups, a.Reply.Backups...)

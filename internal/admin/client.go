@@ -138,7 +138,8 @@ func CheckURL(list string) error {
 	for one := range strings.SplitSeq(list, ",") {
 		u, err := url.Parse(strings.TrimSpace(one))
 		if err != nil || u.Host == "" || !slices.Contains([]string{"nats", "tls", "ws", "wss"}, u.Scheme) {
-			// The whole list is redacted: the comma may be part of a password.
+			// The error shows the whole list, redacted, and not the single URL. A comma in a password would have split that
+			// URL, and redaction would then miss the password's pieces.
 			hint := ""
 			if strings.Count(redact.URL(list), ",") < strings.Count(list, ",") {
 				hint = ", and a comma in a password as %2C"
@@ -234,6 +235,8 @@ func ConnectRetry(ctx context.Context, cfg bus.Config, timeout time.Duration) (*
 		}
 		err = connectError(cfg.URL, cfg.Creds, err)
 		switch fault.CodeOf(err) {
+		// A denial is retried a few times, because a server of release 0.2.0 refuses every user until it has loaded its
+		// site.
 		case fault.Denied:
 			refused++
 			if refused > deniedRetriesMax {

@@ -32,7 +32,7 @@ func (c *Client) Conflicts(ctx context.Context, dirs []api.Directory) ([]Answer[
 		if err != nil {
 			return nil, err
 		}
-		reports = overview.FetchReports(ctx, c.bus.Conn(), instances, true)
+		reports = overview.FetchReports(ctx, c.bus.Conn(), instances, true) // true omits the healthy directories
 	}
 	var answers []Answer[[]Conflict]
 	for _, a := range CallHosts(ctx, c, dirs, api.ImageList) {

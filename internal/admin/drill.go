@@ -105,7 +105,8 @@ func DataAge(s api.Status, now time.Time) time.Duration {
 		}
 		return lag
 	}
-	return max(lag, now.Sub(s.Applied.Time.Time())) // nothing shows that its last entry was still the newest later
+	// Any write after the last applied entry may be missing, so the data is at least as old as that entry.
+	return max(lag, now.Sub(s.Applied.Time.Time()))
 }
 
 // ageAt returns how old the data of a drill's clone is: the clone may lack the writes of that period before now. s is

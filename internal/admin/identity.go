@@ -72,7 +72,9 @@ func (c *Client) PrimaryPlace(ctx context.Context, name events.DirectoryName) hi
 		return hints.Place{}
 	}
 	at := hints.Place{Site: cmp.Or(status.Primary, status.LastPrimary)}
-	peers, _ := api.PeerList.Call(ctx, c, api.Pool{Pool: name.Pool}) // the site's name is enough to refuse any other
+	// The peers only add the site's address and pool, so an error is ignored. The site's name alone is enough to keep
+	// the suggested command from running at another site.
+	peers, _ := api.PeerList.Call(ctx, c, api.Pool{Pool: name.Pool})
 	if p, ok := lists.Find(peers, func(p api.Peer) bool { return p.Site == at.Site }); ok {
 		at.URL = p.URL
 		at.Pool = p.RemotePool

@@ -23,7 +23,8 @@ type CreatedImage struct {
 // but not for a directory that its node cannot open.
 func (c *Client) CreateImage(ctx context.Context, name events.ImageName, bytes, objectBytes uint64) (CreatedImage, error) {
 	request := api.ImageCreateRequest{Image: name.Image, Size: bytes, ObjectSize: objectBytes}
-	if err := api.CheckCreation(request); err != nil { // before a directory is created for it
+	// Check the request first, so that no directory is created for an invalid image.
+	if err := api.CheckCreation(request); err != nil {
 		return CreatedImage{}, err
 	}
 	d, err := c.ResolveOrCreate(ctx, name.DirectoryName)
@@ -78,6 +79,7 @@ func (c *Client) RemoveImage(ctx context.Context, name events.ImageName) error {
 	if err != nil {
 		return err
 	}
+	// True leaves the healthy directories out of the reports.
 	for _, diverged := range overview.FetchReports(ctx, c.bus.Conn(), site.Instances, true).Diverged {
 		if diverged.Name != name.DirectoryName.String() || !slices.Contains(diverged.Images, name.Image) {
 			continue

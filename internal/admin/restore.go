@@ -118,6 +118,7 @@ func (c *Client) PlanRestore(ctx context.Context, o RestoreOptions) (*Restore, e
 
 		switch name := s.Backup.Repo; {
 		case name == "": // the schedule makes no backups
+		// If no schedule is known to refer to this repository, all of them are assumed to.
 		case len(former) == 0 || former[name]:
 			s.Backup.Repo = o.Repo
 		default:
@@ -140,6 +141,7 @@ func formerNames(chosen api.BackupsChosen, present string) map[string]bool {
 	for _, s := range chosen.Schedules {
 		made := func(b api.ChosenBackup) bool {
 			covers := s.Tree != "" || s.Directory == b.Directory
+			// A moment of a continuous backup, which has a Base, carries its schedule's name in Label.
 			named := b.Schedule == s.Name || (b.Base != "" && b.Label == s.Name)
 			return covers && named
 		}
@@ -163,7 +165,8 @@ func (r *Restore) Start(ctx context.Context) error {
 	r.each(ctx, RestorePlanned, func(ctx context.Context, d *DirectoryRestore) error {
 		o := r.options
 		refusal := d.refusal(o)
-		// A refused directory is still checked in a dry run, because an earlier run may have been allowed to restore it.
+		// An earlier run with other flags may have restored a directory that this run refuses. So look for that restore
+		// with a dry run, and return the refusal only if there is none.
 		o.DryRun = o.DryRun || refusal != nil
 		if err := r.start(ctx, d, o); err != nil || d.State != RestorePlanned {
 			return err

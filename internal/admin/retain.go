@@ -111,7 +111,8 @@ func (c *Client) FindMoment(
 	if inFuture {
 		return inHistory()
 	}
-	if d.Retain == 0 && d.Role == events.Master { // this site writes the history, so that is asked first
+	// A primary without retention asks its history first. It has written that history itself, so it can trust it.
+	if d.Retain == 0 && d.Role == events.Master {
 		if found, none, err := inHistory(); fault.CodeOf(err) != fault.NotFound {
 			return found, none, err
 		}
@@ -192,7 +193,8 @@ func pointAtTime(points []api.RetainedPoint, at events.Instant, mirrored events.
 		return &timed[len(timed)-1]
 	case firstLater > 0:
 		return &timed[firstLater-1]
-	// The time is before the first point, but the directory did not change between that time and the first point.
+		// This site had the first point only after that time. But by the primary's clock, the directory had already
+		// reached that point.
 	case timed[0].PrimaryTime <= at || mirrored > timed[0].Position:
 		return &timed[0]
 	}

@@ -162,14 +162,17 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 	if err == nil && (d.Role == events.Slave || c.Replacement(ctx, d) != nil) {
 		var askErr error
 		others, askErr = c.AskPeers(ctx, d)
-		if askErr != nil && len(others.MayWrite) == 0 { // the loss could not name the peers that it does not cover
+		// A loss must name the peers whose writes its figures leave out. Without even their names, it counts as unknown.
+		if askErr != nil && len(others.MayWrite) == 0 {
 			return &Loss{}
 		}
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Loss)
 	defer cancel()
-	for err == nil && d.Role != events.Slave && d.State != overview.Mapped { // a refused promotion is being undone
+	// While a refused promotion is being undone, a replica may still show the primary role. Wait until the directory is
+	// a replica again, or is mapped as a primary.
+	for err == nil && d.Role != events.Slave && d.State != overview.Mapped {
 		if !wait.Sleep(ctx, RetryDelay) {
 			return &Loss{}
 		}
@@ -332,7 +335,9 @@ func (c *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep st
 	}
 
 	following, open := "", true
-	if d.Role == events.Slave { // at the end of a chain, the primary may not be a peer
+	// In a chain of replicas the primary may be no peer of this site, and so be missing from copies. Ask the replica
+	// here which primary it follows.
+	if d.Role == events.Slave {
 		status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
 		following = status.Primary
 		open = err == nil && status.Stream != "" // only an open copy names its journal's stream

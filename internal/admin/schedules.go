@@ -170,6 +170,7 @@ func followsTree(all []api.Schedule, tree Scope, name string, want *events.Sched
 		return true, "the schedule of that name of " + cmp.Or(has.Tree, "the directory itself") + " prevails"
 	}
 	applied := has.Tree == tree.String() && has.ScheduleSettings == *want
+	// An overdue schedule ends the wait too, and its error becomes the warning.
 	return has.Overdue || applied, has.Error
 }
 

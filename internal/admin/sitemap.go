@@ -87,7 +87,8 @@ func (c *Client) withheldVote(ctx context.Context, nc *nats.Conn) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Details)
 	defer cancel()
-	servers, _ := api.ServerList.Call(ctx, api.ToSite(nc), api.ServerListRequest{Troubles: true}) // without it the caller has a vaguer error
+	// A failure of this request is ignored. The caller then only reports a vaguer error.
+	servers, _ := api.ServerList.Call(ctx, api.ToSite(nc), api.ServerListRequest{Troubles: true})
 	for _, t := range servers.Troubles {
 		if t.Advice != "" {
 			return fmt.Errorf("node %s does not vote: %s. To go on, %s", t.Node, t.Withheld, t.Advice)

@@ -93,7 +93,7 @@ func (c *Client) directoryRows(
 ) ([]overview.Row, overview.Reports) {
 	var reports overview.Reports
 	if b, err := c.Connect(); err == nil && len(instances) > 0 {
-		reports = overview.FetchReports(ctx, b.Conn(), instances, false)
+		reports = overview.FetchReports(ctx, b.Conn(), instances, false) // false includes the healthy directories
 	}
 	rows := reports.Rows(directories)
 

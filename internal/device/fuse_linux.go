@@ -142,7 +142,7 @@ func (f *imageFile) serve() {
 		switch n, err := f.kernel.Read(buffer); {
 		case err == nil:
 			f.execute(buffer[:n])
-		case !errors.Is(err, unix.ENOENT): // which means that a request was taken back
+		case !errors.Is(err, unix.ENOENT): // ENOENT only means that the kernel has withdrawn a request
 			return
 		}
 	}

@@ -135,7 +135,8 @@ func (h Host) startHelper(ctx context.Context, r *record, locked *os.File) (resu
 		return result, err
 	}
 
-	cmd := exec.Command(h.Helper[0], append(slices.Clone(h.Helper[1:]), r.Image)...) // the name is only for ps
+	// The image's name is an argument only so that ps shows it. The helper reads its record from standard input.
+	cmd := exec.Command(h.Helper[0], append(slices.Clone(h.Helper[1:]), r.Image)...)
 	cmd.Dir = "/"
 	cmd.Stderr = log
 	cmd.ExtraFiles = []*os.File{locked}
@@ -199,7 +200,9 @@ func (h Host) Unmap(ctx context.Context, name string) (err error) {
 		return err
 	}
 	defer locked.Close()
-	if r.State == Dead { // even if this unmap fails with busy, a dead device may vanish when its last user closes it
+	// The link of a dead device goes first, in case the removal below fails as busy. The device may then vanish when its
+	// last user closes it, and another image's device may get the path to which the link points.
+	if r.State == Dead {
 		h.unlinkDead(ctx, r)
 	}
 	if err := r.removeDevice(ctx); err != nil {
@@ -246,7 +249,8 @@ func (h Host) lockNamed(ctx context.Context, name string) (*record, *os.File, er
 
 	// Bring the name into the form that records have: a device's link, its path, or an image's name.
 	if slices.ContainsFunc(all, func(r *record) bool { return r.Link == filepath.Clean(name) }) {
-		name = filepath.Clean(name) // not its target: a dead device's number may be another's by now
+		// The link is not resolved. If its device is dead, the kernel may have given that path to another image's device.
+		name = filepath.Clean(name)
 	} else if target, err := filepath.EvalSymlinks(name); err == nil && filepath.IsAbs(name) {
 		name = target
 	} else if image, err := events.ParseImage(name); err == nil {

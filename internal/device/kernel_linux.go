@@ -85,7 +85,7 @@ func (r *record) removeDevice(ctx context.Context) error {
 
 	err := r.removeAtLastClose(unix.O_EXCL, true) // O_EXCL fails if the device is mounted
 	if err == nil && !poll(ctx, closeTimeout, isGone) {
-		err = errors.Join(errInUse, r.removeAtLastClose(0, false))
+		err = errors.Join(errInUse, r.removeAtLastClose(0, false)) // cancel the order
 	}
 	switch {
 	case isGone():

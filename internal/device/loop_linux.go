@@ -11,7 +11,8 @@ import (
 // loopTriesMax bounds how often another process may take the free loop device first.
 const loopTriesMax = 1000
 
-// attachLoop gives a file to an unused loop device, and returns its path.
+// attachLoop attaches the file with the given descriptor to an unused loop device, and returns the device's path. It
+// tries again if the device that it has found is taken or removed before it can be configured.
 func attachLoop(file int) (path string, err error) {
 	control, err := os.OpenFile("/dev/loop-control", os.O_RDWR, 0)
 	if err != nil {

@@ -165,7 +165,7 @@ func connectNBD(r *record, socket int) (string, error) {
 		a.Uint64(nbdSize, r.Size)
 		a.Uint64(nbdBlockSize, sectorBytes)
 		a.Uint64(nbdServerFlags, flags)
-		a.Uint64(nbdTimeout, 0) // a pause has no limit
+		a.Uint64(nbdTimeout, 0) // no timeout: requests wait for however long the gateway is away
 		a.String(nbdBackend, r.ID)
 		a.Nested(nbdSockets, func(a *netlink.AttributeEncoder) error {
 			a.Nested(nbdSocketItem, func(a *netlink.AttributeEncoder) error {
@@ -216,7 +216,7 @@ func serveKernel(conn net.Conn, toGateway *relay) {
 			}
 			replying.Lock()
 			defer replying.Unlock()
-			_, _ = conn.Write(reply) // the reader sees a broken socket too
+			_, _ = conn.Write(reply) // if the socket is broken, the next read of a request fails too
 			toGateway.buffers.Put(buffer)
 		}
 

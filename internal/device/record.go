@@ -68,7 +68,7 @@ func failureOf(err error) *failure {
 	return &failure{Code: fault.CodeOf(err), Message: err.Error(), Held: held}
 }
 
-// err reverses [failureOf].
+// err returns the error that [failureOf] has recorded in f, or nil if f is nil.
 func (f *failure) err() error {
 	switch {
 	case f == nil:

@@ -264,9 +264,9 @@ func (y *relay) receive(replies *bufio.Reader) error {
 	return nil
 }
 
-// askUntil repeats a request to the gateway of the device r until the request succeeds, final returns true for its
-// error, or ctx ends. If ctx ends during an attempt, askUntil returns the error of the previous attempt, or a timeout
-// error if there was no previous attempt.
+// askUntil repeats a request to the gateway of the device r until the request succeeds or ctx ends. It also gives up at
+// an error for which the function final returns true. If ctx ends during an attempt, askUntil returns the error of the
+// previous attempt, or a timeout error if there was no previous attempt.
 func askUntil(
 	ctx context.Context, r *record, verb deviceproto.Verb, final func(error) bool,
 ) (reply deviceproto.Reply, conn net.Conn, err error) {

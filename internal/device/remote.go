@@ -92,7 +92,8 @@ func serveCall(ctx context.Context, conn net.Conn, h Host) {
 		err = fault.New(fault.NotReady, "`tidemark map serve` is stopping: %w", err)
 	}
 	a.Error = failureOf(err)
-	_ = json.NewEncoder(conn).Encode(a) // a caller that has gone asks again
+	// A failure to send is ignored: the client is gone, and has to ask again.
+	_ = json.NewEncoder(conn).Encode(a)
 }
 
 // Remote is the [Mapper] that asks `tidemark map serve`. It connects for each call, and fails with not_ready while

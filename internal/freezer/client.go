@@ -66,14 +66,15 @@ func At(socket, data string) Func {
 		}
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		context.AfterFunc(ctx, func() { _ = conn.Close() }) // the server notices any end
+		context.AfterFunc(ctx, func() { _ = conn.Close() }) // the server ends the freeze when the connection ends
 
 		if err := json.NewEncoder(conn).Encode(request{Images: images, Data: data}); err != nil {
 			return fmt.Errorf("ask its freezer: %w", err)
 		}
 		go func() {
+			// Closing the sending half asks the server to thaw. If that fails, readReplies reports the broken connection.
 			if wait.Receive(ctx, thaw) {
-				_ = conn.CloseWrite() // the read below reports a broken connection
+				_ = conn.CloseWrite()
 			}
 		}()
 		return readReplies(conn, frozen)
@@ -90,7 +91,7 @@ func readReplies(conn io.Reader, frozen func()) error {
 			return fmt.Errorf("its freezer has gone: %w", err)
 		case r.Frozen:
 			frozen()
-		case r.Held:
+		case r.Held: // the freeze has succeeded
 			return nil
 		default:
 			return errors.New(r.Error)

@@ -74,6 +74,8 @@ func (f *freeze) path(names ...string) string {
 	return filepath.Join(f.folder, filepath.Join(names...))
 }
 
+// hook prepares the hook with the given name for this freeze, without running it. TIDEMARK_FREEZE_SPARE tells the hook
+// the folders whose file systems it must not freeze.
 func (f *freeze) hook(name string) *hook {
 	spare := slices.Concat([]string{"/", f.cfg.State, f.cfg.Hooks, f.Data}, f.cfg.Spare)
 	return &hook{
@@ -96,12 +98,13 @@ func (f *freeze) freeze(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("record the freeze: %w", err)
 	}
-	defer func() { _ = freezing.Close() }() // it is empty
+	defer func() { _ = freezing.Close() }() // the file is empty, so a failed close loses nothing
 
 	missing := slices.Clone(f.Images) // those that no hook has frozen yet
 	for _, name := range names {
 		h := f.hook(name)
-		if err := os.MkdirAll(h.folder, 0o700); err != nil { // this commits the hook to a thaw
+		// The folder records that the hook needs a thaw, also for a server that starts after a crash (see loadFreeze).
+		if err := os.MkdirAll(h.folder, 0o700); err != nil {
 			return fmt.Errorf("record the freeze: %w", err)
 		}
 		h.frozen, err = h.run(ctx, "freeze", freezing)
@@ -116,7 +119,8 @@ func (f *freeze) freeze(ctx context.Context) error {
 	}
 
 	// The hooks' processes have inherited the lock on this file, and the thaw is repeated while one of them has it. All
-	// hooks have succeeded, so a process that remains was left running on purpose, for the thaw to end.
+	// hooks have succeeded, so a process that remains was left running on purpose, and its hook's thaw will end it. The
+	// file is removed so that such a process does not count as still freezing.
 	if err := os.Remove(f.path(freezingFile)); err != nil {
 		return err
 	}

@@ -49,7 +49,8 @@ func listHooks(folder string) (names []string, err error) {
 	return names, nil
 }
 
-// checkOwner refuses a file or folder through which another user could have this process run a program.
+// checkOwner returns an error if a user other than root and this process's user can change a file or folder. That user
+// could otherwise make this process run any program as a hook.
 func checkOwner(path string) error {
 	info, err := os.Stat(path)
 	if err != nil {

@@ -94,7 +94,8 @@ func (l detachedLog) Handle(ctx context.Context, r slog.Record) error {
 
 // Open locks the state folder. The caller must then call [Server.Serve].
 func Open(cfg Config) (_ *Server, err error) {
-	for _, folder := range []*string{&cfg.Hooks, &cfg.State} { // hooks run in another folder
+	// The paths must be absolute, because the hooks run in another working directory.
+	for _, folder := range []*string{&cfg.Hooks, &cfg.State} {
 		if *folder, err = filepath.Abs(*folder); err != nil {
 			return nil, err
 		}

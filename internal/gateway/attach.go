@@ -71,7 +71,9 @@ func (l *link) runConn(ctx context.Context) error {
 	defer conn.Close()
 	stopClosing := context.AfterFunc(ctx, conn.Close)
 	defer stopClosing()
-	go func(c channel) { // a unix socket is only faster, so it ends with the NATS connection
+	// conn may run over a unix socket, which would outlast the NATS connection. The socket is only a faster path to the
+	// same owner, so conn is broken when the NATS connection is lost.
+	go func(c channel) {
 		if c.await(conn.Done()) {
 			_ = conn.Break(errors.New("the connection to NATS was lost"))
 		}
@@ -112,7 +114,9 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 	candidates := make([]candidate, len(l.sites))
 	if !l.route.chosen { // before the first attach, rule out the sites with a replaced or unrelated primary
 		if candidates, err = l.choose(ctx, name, req, hasLog); err != nil {
-			if !hasLog && isPermanent(err, hasLog) { // a link with a log waits for the operator
+			// A front log may hold undelivered writes. So a link that has one keeps retrying, even if only an operator can
+			// cure the error.
+			if !hasLog && isPermanent(err, hasLog) {
 				l.stop(err)
 			}
 			return nil, reply, err
@@ -187,7 +191,8 @@ func (l *link) attach(
 	id := at.id
 	answered, cancel := context.WithTimeout(ctx, attachTimeout)
 	defer cancel()
-	search := func() { p.search(context.WithoutCancel(ctx), name, id) } // the context of a probe ends with it
+	// The search must outlast ctx, because a probe's context is cancelled as soon as the probe is over.
+	search := func() { p.search(context.WithoutCancel(ctx), name, id) }
 	defer func() {
 		if err != nil {
 			go search()
@@ -241,7 +246,8 @@ func (l *link) reconcile(reply api.AttachReply) error {
 			return err
 		}
 	}
-	for image, last := range l.state.Written { // replays give them new positions
+	// Positions after lastCommon are not in the owner's history. Writes that are replayed get new positions.
+	for image, last := range l.state.Written {
 		l.state.Written[image] = min(last, lastCommon)
 	}
 
@@ -294,7 +300,9 @@ func (l *link) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 		if r.retired || r.number() > reply.Last {
 			continue
 		}
-		o := clienttable.Outcome{Refused: !r.replay} // without an outcome, the owner has not executed it
+		// If the reply has no outcome for a request, the owner has not executed it, so it counts as refused. The exception
+		// is a replay, which was acknowledged earlier.
+		o := clienttable.Outcome{Refused: !r.replay}
 		if i := slices.IndexFunc(reply.Outcomes, func(o clienttable.Outcome) bool { return o.Number == r.number() }); i >= 0 {
 			o = reply.Outcomes[i]
 		}
@@ -375,7 +383,8 @@ func (l *link) disconnected(err error) time.Duration {
 	for _, r := range l.requests {
 		r.inFlight = false
 	}
-	// The other calls are sent again on the next connection, under new IDs.
+	// Drop the canceled calls, which have no done, and the call Recovered, which each reconnect queues again. The other
+	// calls are sent again on the next connection, under new IDs.
 	l.calls.all = slices.DeleteFunc(l.calls.all, func(c *call) bool {
 		c.ID = 0
 		return c.done == nil || c.Verb == clientproto.Recovered

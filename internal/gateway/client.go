@@ -238,6 +238,7 @@ func (c *Client) startLink(s linkState, prepare func(*link)) *link {
 	l := &link{clientEnv: &c.clientEnv, ended: make(chan struct{}), state: s, holds: map[clienttable.Subject]*hold{}}
 	l.next = 1
 	l.reserved = map[events.ImageID]*reservation{}
+	// The hour is only a placeholder. The cache resets the timer when it needs a later call of pump.
 	l.cache.timer = time.AfterFunc(time.Hour, func() {
 		l.mu.Lock()
 		defer l.unlock()

@@ -56,8 +56,9 @@ func (l *link) probeByAttach(
 }
 
 // inheritsTether decides whether a guest that started under a gateway of release 0.4.0, which had no tethers, may get a
-// tether now. proven reports that the image is still as the guest has left it, and writes that the guest writes to the
-// image. now is the owner's description of the image, and found is the image's UUID and version at the guest's start.
+// tether now. The result proven is true if the image is still as the guest has left it. The result writes is true if
+// the guest is the image's writer. The parameter now is the owner's description of the image, and found is the image's
+// UUID and version at the guest's start.
 //
 // There are two possible proofs. Either the owner has confirmed the earlier gateway's right to write, and no session
 // has used that right since. Or the image has not changed at all.
@@ -67,5 +68,7 @@ func (l *link) inheritsTether(h *hold, now clientproto.Opened, found string) (pr
 	if keptRight && l.mappedWriter(h) == nil {
 		return strings.HasPrefix(found, image.Identity.UUID()), true
 	}
+	// now.Cleared is the position at which an operator last accepted lost writes of the image. If that is after the
+	// image's last change, an equal version does not prove that the image has all that the guest wrote.
 	return found == image.Version() && now.Cleared <= image.Content, false
 }

@@ -118,13 +118,16 @@ func (s *site) maintain(ctx context.Context, name string) {
 		case err == nil:
 			s.conn.Store(nc)
 			if old != nil {
-				s.lost.Notify() // old may have reconnected at the last moment, and be in use
-				old.Close()     // this waits for its attempt to end
+				// old may have reconnected at the last moment, and be in use. So its users are told that it is lost.
+				s.lost.Notify()
+				old.Close() // this waits until old's current attempt to reconnect has ended
 			}
 		case old == nil || old.IsClosed():
 			s.record(err, time.Now())
 			wait.Sleep(ctx, s.retryDelay(backoff.Next()))
-		default: // old is still reconnecting, and may know a better cause than this attempt
+		default:
+			// old is still reconnecting, also to servers that the site's URL does not name. If one of them has rejected the
+			// key, that says more than the new attempt's failure to reach a server.
 			if rejection := s.rejection.Swap(nil); rejection != nil && stateAfter(err) == Unreachable {
 				err = *rejection
 			}
@@ -137,7 +140,8 @@ func (s *site) maintain(ctx context.Context, name string) {
 // awaitReconnect gives a connection diagnoseInterval to recover by itself.
 func (s *site) awaitReconnect(ctx context.Context, nc *nats.Conn) {
 	s.mu.Lock()
-	if s.state == Connected { // not yet worth a log line
+	// The state is set without record, which would log it. A connection that recovers at once is not worth a log line.
+	if s.state == Connected {
 		s.state = Unreachable
 	}
 	s.mu.Unlock()

@@ -203,12 +203,12 @@ func (c *Client) findMapping(name events.DirectoryName, id string) (*link, *mapp
 // image open across reconnects of the device's helper process. Unless the request is read-only, it also takes the right
 // to write. It returns the session that serves the device's I/O.
 func (c *Client) mapImage(ctx context.Context, name events.ImageName, req deviceproto.Request) (*deviceSession, error) {
-	// The helper may have missed the reply to an earlier try.
+	// The helper may have missed the reply to an earlier try, so first remove any mapping that the try has left.
 	if err := c.unmap(ctx, name.DirectoryName, req.ID); err != nil && fault.CodeOf(err) != deviceproto.Ended {
 		return nil, err
 	}
 
-	// An unmap cancels the mapping while it is being begun.
+	// Register the cancel function, so that an unmap can interrupt this call before the mapping exists.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	c.beginning.Store(req.ID, &cancel)
@@ -540,7 +540,8 @@ func (s *deviceSession) Close(ctx context.Context) error {
 			l.answer(&waiter{done: done}, nil)
 			return
 		}
-		// The mapping keeps its reference, so add one for release to remove. It then only lowers the mode.
+		// release removes one reference to the hold, but the mapping must keep its own. So add one first. release then
+		// leaves the image open, and only lowers the hold's mode.
 		h.refs++
 		l.users++
 		l.release(h, l.modeToKeep(h, false), done)

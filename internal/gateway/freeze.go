@@ -81,6 +81,7 @@ func (l *link) freeze(conn *transport.Conn, id uint64, images []string, opens ma
 			cancel()
 		}
 	}()
+	// true sends the frame at once, instead of batching it with further ones.
 	frozen := func() { conn.Send(true, (&clientproto.Call{ID: id, Verb: clientproto.Frozen}).Append) }
 	err := l.freezer(ctx, images, frozen, thaw)
 	l.mu.Lock()

@@ -143,7 +143,9 @@ func (l *link) confirm(h *hold, atOwner clienttable.Hold) {
 	case h.mode < events.Writing && atOwner.Mode >= events.Writing: // a fail-over has lost the hand-over
 		h.mode = atOwner.Mode
 		h.handedOverAt = 0
-	case h.restored && l.mappedWriter(h) != nil: // the gateway's previous process may have left a lease to give up
+	case h.restored && l.mappedWriter(h) != nil:
+		// A restored hold starts without a lease, but the gateway's previous process may have had one. Adopt the owner's
+		// mode, so that such a lease can be given up.
 		h.mode = atOwner.Mode
 	}
 }
@@ -158,7 +160,7 @@ func (l *link) repark(h *hold) {
 		pending := !r.retired && !r.cached && !r.abandoned
 		switch {
 		case r.hold != h || !pending:
-		case r.lowers: // the hand-over has lowered the mode already
+		case r.lowers: // it asks to give up the lease or the right, and the hand-over has done that already
 			r.abandoned = true
 			l.answer(&r.waiter, nil)
 		case !r.isBarrier(): // a new request takes over the waiter and the data
@@ -172,8 +174,8 @@ func (l *link) repark(h *hold) {
 }
 
 // release removes one user, such as a session, from the hold on an image. If that was the last user, release asks the
-// owner to close the image. Otherwise it asks the owner to lower the hold's mode to keep, if the mode is higher. done,
-// which may be nil, receives the result.
+// owner to close the image. Otherwise keep is the highest mode that the hold may retain, and release asks the owner to
+// lower a higher one. done, which may be nil, receives the result.
 func (l *link) release(h *hold, keep events.HoldMode, done func(error)) {
 	r := &request{waiter: waiter{done: done, since: time.Now()}}
 	h.refs--
@@ -235,7 +237,7 @@ func (l *link) isReserved(h *hold) bool {
 // reconnect. Only a gateway reserves, and only for a guest that relies on being the image's only writer. An image that
 // is mapped for writing needs no reservation, because the mapping keeps the right.
 func (l *link) reserve(h *hold) {
-	guestMayReturn := l.losses != nil && h.err == nil && h.hasGuest() // only a gateway has losses
+	guestMayReturn := l.losses != nil && h.err == nil && h.hasGuest() // l.losses is nil unless the client is a gateway
 	if !guestMayReturn || l.mappedWriter(h) != nil {
 		return
 	}
@@ -293,7 +295,7 @@ func (l *link) restoreReservations() {
 // list. After a restart, the gateway reserves the listed images for their guests. For a listed image, the link also
 // tracks the position of its last write, to detect a loss of that write.
 func (l *link) recordWriting(h *hold) {
-	if l.losses == nil || l.log == nil || h.Snapshot != 0 { // only a gateway has losses
+	if l.losses == nil || l.log == nil || h.Snapshot != 0 { // l.losses is nil unless the client is a gateway
 		return
 	}
 	s := &l.state
@@ -316,8 +318,8 @@ func (l *link) recordWriting(h *hold) {
 }
 
 // recordLoss records that an image has lost acknowledged writes. The gateway's sessions on the image then fail, until a
-// guest has been told of the loss or an operator clears it after the position at. why is the reason to show. recordLoss
-// does nothing unless the client is a gateway.
+// guest has been told of the loss or an operator clears it. at is the position of the loss, and only a clear at a later
+// position counts. why is the reason to show. recordLoss does nothing unless the client is a gateway.
 func (l *link) recordLoss(image events.ImageID, at events.Position, why string) {
 	if l.losses == nil {
 		return
@@ -365,7 +367,8 @@ func (l *link) abandonLog() error {
 		}
 	}
 	served, err := l.readHistories(l.state.Directory)
-	if err == nil && served[l.state.History].Seen <= l.state.Seen { // otherwise a power cut has rolled the log back
+	// If the file has a later position than the link, a power cut has rolled the front log back. The file then stays as it is.
+	if err == nil && served[l.state.History].Seen <= l.state.Seen {
 		err = l.storeEnd()
 	}
 	return errors.Join(logErr, err)

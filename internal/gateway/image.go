@@ -67,6 +67,7 @@ func (l *link) undelivered() (all load) {
 		all = l.log.inherited
 	}
 	for _, r := range l.requests {
+		// A cached request was acknowledged under a lease. One to replay was read from the front log.
 		if !r.retired && (r.cached || r.replay) {
 			all.count++
 			all.bytes += dataBytes(r.entry)
@@ -105,6 +106,7 @@ func (d *Directory) Lookup(ctx context.Context, image, snapshot string) (clientp
 // was evicted, Check returns an error, once.
 func (d *Directory) Check(ctx context.Context) error {
 	l := d.link
+	// The lookup names no image. It only serves to wait for an answer from the owner.
 	_, err := callJSON[clientproto.Description](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Lookup}}, clientproto.Name{})
 	l.mu.Lock()
 	defer l.unlock()
@@ -176,11 +178,12 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 			l.answer(&r.waiter, nil)
 			return
 		}
-		h.requested = max(h.requested, mode) // this request may overtake another session's, so it must not request less
+		// Another session's request for a higher mode may be under way, and this request must not lower that mode.
+		h.requested = max(h.requested, mode)
 		l.submit(h.modeRequest(r, h.requested))
 	})
 	var opened clientproto.Opened
-	if err == nil { // look the image up again, now that it cannot shrink
+	if err == nil { // the size may have changed since the first lookup, but the hold now keeps the image from shrinking
 		lookup := &call{Call: clientproto.Call{Verb: clientproto.Lookup}, hold: i.hold}
 		opened, err = callJSON[clientproto.Opened](ctx, l, lookup, clientproto.Name{})
 	}
@@ -390,7 +393,9 @@ func (i *Image) AsyncReads(ctx context.Context) nbd.StartRead {
 		c := i.readCall(p, off)
 		c.group = group
 		i.start(&c.waiter, done, func() {
-			if err := ctx.Err(); err != nil { // checked under the lock, or the read might miss the interruption
+			// This check runs under the link's lock. Otherwise the read could be queued just after the interruption above,
+			// and nothing would cancel it.
+			if err := ctx.Err(); err != nil {
 				l.answer(&c.waiter, err)
 				return
 			}
@@ -495,7 +500,9 @@ func (i *Image) end(broken bool) (wrote bool) {
 			delete(h.guests, i.user)
 		}
 		switch {
-		case broken && (i.wrote || h.writers == 0): // without a writer, this may be a guest that has reconnected
+		case broken && (i.wrote || h.writers == 0):
+			// If the image has no writer, even a session that has not written counts. It may be that of a guest that has
+			// reconnected, and has not written since.
 			l.reserve(h)
 		case i.wrote && l.isReserved(h):
 			l.endReservation(h.Image)
@@ -564,7 +571,9 @@ func (l *link) modeToKeep(h *hold, writerLeft bool) events.HoldMode {
 	switch m := l.mappedWriter(h); {
 	case h.writers > 0, m != nil && m.session != nil: // a writer is connected
 		return events.Caching
-	case l.isReserved(h), m != nil: // a lease would block snapshots while this gateway is stopped
+	case l.isReserved(h), m != nil:
+		// A guest or block device may reconnect, so the right to write stays. The lease goes, because it would block
+		// snapshots while this gateway is stopped.
 		return events.Writing
 	case writerLeft:
 		h.handedOverAt = 0
@@ -629,7 +638,7 @@ func (i *Image) guarded() nbd.Device {
 	if h.Snapshot != 0 {
 		return i
 	}
-	if r := l.reserved[h.Image]; r != nil && r.hold.err != nil { // this may be the guest that has lost its right
+	if r := l.reserved[h.Image]; r != nil && r.hold.err != nil {
 		l.recordLoss(h.Image, r.at, r.hold.err.Error())
 		l.endReservation(h.Image)
 		l.pump()

@@ -225,7 +225,8 @@ func openLog(fsys vfs.FS, dir string) (_ *frontLog, _ linkState, committed uint6
 	l := &frontLog{fs: fsys, dir: dir, limit: segmentBytes, head: s.header, end: s.bytes, reopened: true, spareSerial: spare.Serial}
 	l.highest = max(s.Floor, spare.Floor)
 	l.floor = max(floor, spare.Floor)
-	// The spare file takes the state while the log cannot grow. If the log has not grown since, that state is newer.
+	// While the log cannot grow, the link's state is stored in the spare file, with the log's generation and end. If the
+	// log still ends there, the spare file has the newer state.
 	if spare.Generation == s.Generation && spare.End == s.bytes {
 		spare.State.Images = s.State.Images
 		s.State = spare.State
@@ -322,7 +323,8 @@ func (l *frontLog) addState(s linkState) {
 // The log has two files that are used alternately. When the current file is full, write switches to the other file, but
 // only if all requests in that file are durable at the owner. committed is the request number up to which that is so.
 func (l *frontLog) write(s *linkState, committed uint64) error {
-	if l.failing && len(l.pending) > 0 { // the dropped frames may have changed the state
+	// The last write has failed. Its dropped frames may have included a newer state, so the state is logged again.
+	if l.failing && len(l.pending) > 0 {
 		l.addState(*s)
 	}
 	frames := l.pending
@@ -339,9 +341,9 @@ func (l *frontLog) write(s *linkState, committed uint64) error {
 	}
 
 	l.end += int64(len(frames))
-	otherFileIsSafe := l.head.Floor <= committed
+	otherFileIsSafe := l.head.Floor <= committed // Floor is the highest request number in the earlier files
 	if l.end >= l.limit && otherFileIsSafe {
-		_ = l.rotate(*s) // this file continues, and the next write retries
+		_ = l.rotate(*s) // after a failure the current file stays in use, and the next write tries the switch again
 	}
 	return nil
 }
@@ -405,6 +407,7 @@ func (l *frontLog) writeSpare(s linkState) error {
 	if err != nil {
 		return err
 	}
+	// The two halves of the file are written alternately, so a torn write leaves the previous record intact.
 	half := int64(record.Serial % 2)
 	if _, err = file.WriteAt(frame, half*spareHalfBytes); err == nil {
 		l.spareSerial = record.Serial

@@ -100,6 +100,7 @@ func (l *link) restoreMappings() {
 			h.mode = events.Writing
 			h.restored = true
 		}
+		// No device or guest outlasts a restart of the machine. If it was writing, its writer has vanished without a close.
 		if m.Boot != l.boot {
 			m.Ended = "the machine has restarted"
 			m.unneeded = true
@@ -171,7 +172,8 @@ func (l *link) followImage(m *mapping, now clientproto.Opened) {
 
 	switch {
 	case !m.watchesContent() || now.Content == nil: // there is nothing to compare
-	case m.BaseIsBound && *now.Content <= m.Base: // the exact version replaces the bound
+	case m.BaseIsBound && *now.Content <= m.Base:
+		// m.Base was only an upper bound, because an owner of release 0.2.0 reports no version. This one is exact.
 		l.adoptContent(m, *now.Content)
 		l.save()
 	case *now.Content != m.Base:

@@ -54,7 +54,8 @@ func (m *collector) Describe(out chan<- *prometheus.Desc) {
 func (m *collector) Collect(out chan<- prometheus.Metric) {
 	c := m.client
 	gauge := func(d *prometheus.Desc, value float64, labels ...string) {
-		if metric, err := prometheus.NewConstMetric(d, prometheus.GaugeValue, value, labels...); err == nil { // a URL may not be UTF-8
+		// A label that is not valid UTF-8, as a site's URL can be, causes an error. That metric is then left out.
+		if metric, err := prometheus.NewConstMetric(d, prometheus.GaugeValue, value, labels...); err == nil {
 			out <- metric
 		}
 	}
@@ -66,7 +67,8 @@ func (m *collector) Collect(out chan<- prometheus.Metric) {
 
 	states := map[string]SiteState{}
 	for _, s := range c.Sites() {
-		if !states[s.URL].Refused() { // a site may be named twice
+		// The same URL may be listed twice. A refusal then wins over the other entry's state.
+		if !states[s.URL].Refused() {
 			states[s.URL] = s.State
 		}
 	}
@@ -119,7 +121,9 @@ func (l *link) backlog(now time.Time) backlog {
 		count(&r.waiter)
 	}
 	for _, c := range l.calls.all {
-		if c.Verb != clientproto.AwaitRight { // it stands for the parked requests
+		// An AwaitRight call waits on behalf of the requests that are parked until the right to write arrives. The next
+		// loop counts those.
+		if c.Verb != clientproto.AwaitRight {
 			count(&c.waiter)
 		}
 	}

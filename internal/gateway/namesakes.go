@@ -45,7 +45,8 @@ func (d *Directory) openWanted(ctx context.Context, name events.ImageName, req d
 	l.mu.Lock()
 	history := l.state.History
 	l.unlock()
-	if history != "" && !req.Wanted.IsIn(history) { // an open would wait for that directory, whose site may be gone
+	// Check the history before the open, which would wait for the unrelated directory although its site may be gone.
+	if history != "" && !req.Wanted.IsIn(history) {
 		return nil, fault.New(fault.SplitBrain, "this gateway still uses another directory %s (history %s) than the one with image %s: "+
 			"end its users on this host, and let the gateway reach its site; if that is gone for good, see `%s`",
 			name.DirectoryName, history, req.Wanted.UUID, hints.Command("help", "gateway", "forget"))
@@ -58,7 +59,8 @@ func (d *Directory) openWanted(ctx context.Context, name events.ImageName, req d
 	found := l.identityOf(image.hold)
 	l.unlock()
 	if err := req.Wanted.Check(req.Image, found); err != nil {
-		_ = image.Close(ctx) // it has not written
+		// Nothing was written to the image, so a failed close loses nothing.
+		_ = image.Close(ctx)
 		return nil, err
 	}
 	return image, nil

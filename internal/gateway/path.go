@@ -55,7 +55,8 @@ func (c channel) await(done <-chan struct{}) (ended bool) {
 	return true
 }
 
-// channel returns the path's connection, or an error while it is down.
+// channel returns the NATS connection that the path uses now, or an error while that is down. It is the detour through
+// another node of the site if one is open, and otherwise the site's main connection.
 func (p *path) channel() (c channel, err error) {
 	c.switched = p.switched.Watch()
 	if d := p.detour.Load(); d != nil && !d.IsClosed() {

@@ -18,11 +18,13 @@ func (c *Client) awaitedPeers(ctx context.Context, name events.ImageName) (*devi
 		return nil, err
 	}
 	defer d.Close()
-	image, err := d.Open(ctx, name.Image, name.Snapshot, true) // this waits until the link has chosen its site
+	// The image is opened, read-only, just to wait until the link has attached to the owner at one of the sites.
+	image, err := d.Open(ctx, name.Image, name.Snapshot, true)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = image.Close(ctx) }() // it has not written
+	// Ask the site to which the link is attached. An attach request with Probe changes nothing there.
 	for site := range d.link.paths {
 		if d.link.paths[site].attached.Load() != 0 {
 			_, reply, err := d.link.attach(ctx, &route{site: site}, name.DirectoryName, api.AttachRequest{Probe: true})

@@ -55,7 +55,8 @@ func (l *link) handleFrame(frame []byte) error {
 			return clientproto.ErrMalformed
 		}
 		l.recordPosition(d)
-		if oldest := l.requests[0]; oldest != r && oldest.number() <= l.committed { // the front log may now overwrite it
+		// The front log may overwrite the requests up to l.committed. So none of those may still wait for its outcome.
+		if oldest := l.requests[0]; oldest != r && oldest.number() <= l.committed {
 			l.logBroken("a request without an outcome counts as safe", oldest)
 		}
 		l.finish(r, d.Outcome, d.Position)
@@ -169,7 +170,7 @@ func (l *link) handleRefused(r *request) {
 
 // commit writes the front log, and acknowledges the finished requests. It is unrelated to a copy's commit position.
 func (l *link) commit() {
-	if l.log == nil { // it is leaving, and has no requests
+	if l.log == nil { // the link is ending: it has given up its front log, and has no requests
 		return
 	}
 	wasFailing := l.log.failing
@@ -189,12 +190,13 @@ func (l *link) commit() {
 // commitUnlogged handles changes that the owner has executed, but that could not be written to the front log. The
 // client could not replay them, so each is acknowledged only after a flush has made it durable at the owner.
 //
-// The spare file, which works on a full disk, must record that these changes exist. Otherwise a restart followed by a
-// fail-over would lose them silently. If the spare file cannot be written either, a gateway fails the writes of a guest
-// that is its image's only writer.
+// The spare file, which can be written even on a full disk, must record that these changes exist. Otherwise a restart
+// followed by a fail-over would lose them silently. If the spare file cannot be written either, a gateway fails the
+// writes of a guest that is its image's only writer.
 func (l *link) commitUnlogged(requests []*request) {
 	for _, r := range requests {
 		if !r.cached && !r.replay {
+			// The floor is the request number up to which the log may lack records. The spare file stores it.
 			l.log.floor = max(l.log.floor, r.number())
 		}
 	}
@@ -288,7 +290,8 @@ func (l *link) recordRead(h *hold, offset uint64, versions []events.Position) {
 // again. holds are the open images that the call has listed. A hold that the owner still has is confirmed, and any
 // other hold fails. If the owner has evicted the client, result.Reason says why.
 func (l *link) applyRecovery(holds []*hold, result clientproto.RecoveryResult) {
-	keepEviction := result.Reason == "" && l.eviction.unreported() // until a user has received it
+	// An eviction that the owner no longer reports is remembered until a user of this client has been told of it.
+	keepEviction := result.Reason == "" && l.eviction.unreported()
 	if result.Reason != l.eviction.reason && !keepEviction {
 		l.eviction = eviction{reason: result.Reason}
 		if result.Reason != "" {
@@ -311,7 +314,7 @@ func (l *link) applyRecovery(holds []*hold, result clientproto.RecoveryResult) {
 	l.failLostBases()
 	l.save() // with the positions that the replays were given
 	l.stage = serving
-	l.common = 0
+	l.common = 0 // what the client relies on has now been checked against the owner's history
 }
 
 // failHold makes every further use of an open image fail, for the reason why, until the image is reopened. If a session

@@ -12,11 +12,11 @@ import (
 )
 
 // keepReporting tells the directory's owner which other sites the client cannot connect to, and which images have lost
-// acknowledged writes. It sends a new report at each change, until ended is closed with the connection to that owner.
-// The owner shows the reports in its status. Otherwise an unusable site would be noticed only at a fail-over, and a
-// loss only by a guest.
+// acknowledged writes. It sends a new report at each change. It returns when the channel ended is closed, which happens
+// when the connection to that owner ends. The owner shows the reports in its status. Otherwise an unusable site would
+// be noticed only at a fail-over, and a loss only by a guest.
 func (l *link) keepReporting(ctx context.Context, at route, ended <-chan struct{}) {
-	var reported api.SiteReport // a new connection begins with an empty one
+	var reported api.SiteReport // the last report sent; an empty report need not be sent on a new connection
 	oneSite := len(l.sites) == 1
 	for !wait.Fired(ended) {
 		sitesChanged := l.refusalsChanged.Watch()
@@ -63,7 +63,8 @@ func (l *link) watchLosses() (all []api.ReportedLoss, changed <-chan struct{}) {
 	return all[:min(len(all), api.ReportedLossesMax)], changed
 }
 
-// refusedSites returns the sites, other than the route's, at which the last attempt to connect has failed.
+// refusedSites returns the sites at which the last attempt to connect has failed, for any reason: a refused key or
+// certificate, or an unreachable site. It omits the site of the route at.
 func (env *clientEnv) refusedSites(at route) (all []api.RefusedSite) {
 	for i, s := range env.sites {
 		state, why := s.status()

@@ -122,6 +122,7 @@ func (l *link) pump() {
 	if l.conn == nil {
 		return
 	}
+	// With nothing in flight, no further frames are expected soon. Flush then writes in this goroutine, which is fastest.
 	alone := l.inFlight.count == 0 && l.calls.inFlight == 0
 	l.cache.lingering = load{} // the writes that were gathering into a batch are due now
 	l.cacheWaiting(crowdedDelay)
@@ -230,6 +231,7 @@ func (l *link) dropRetired() {
 func (l *link) sendCalls() {
 	someFailed := false
 	for _, c := range l.calls.all {
+		// The verbs below Recovered are the ordinary calls, such as reads. They are sent only while the link is serving.
 		awaitsRecovery := l.stage != serving && c.Verb < clientproto.Recovered
 		awaitsRequests := len(l.requests) > 0 && l.requests[0].number() <= c.after
 		switch {
@@ -279,7 +281,8 @@ func (l *link) advance() {
 // last writes, deletes the front log, and queues the call Leave, which lets the owner forget the client. If the
 // positions cannot be stored, the link stays as it is, and a timer tries again.
 func (l *link) beginLeaving() {
-	if l.storeEnd() != nil && len(l.state.Written) > 0 { // until then the log is the only record of those writes
+	// Until the positions are stored, the front log is the only record of the link's writes, and must stay.
+	if l.storeEnd() != nil && len(l.state.Written) > 0 {
 		l.cache.timer.Reset(noSpaceDelay)
 		return
 	}
@@ -288,7 +291,8 @@ func (l *link) beginLeaving() {
 			"cached", l.cache.pending.count, "sent", l.inFlight.count)
 	}
 
-	// Delete the log first. If a restart still found it, the owner would evict the forgotten client as cleared.
+	// Delete the log before the owner forgets the client. If a restarted gateway still found the log, it would attach as
+	// that client. The owner would then assume that the client was cleared while it was away, and evict it.
 	if err := l.log.remove(); err != nil {
 		l.logger.Warn("a front log that is not needed any more stays", "error", err)
 	}

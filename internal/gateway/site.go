@@ -36,7 +36,9 @@ func (s *site) resolve(ctx context.Context, nc *nats.Conn, name events.Directory
 	defer cancel()
 	d, err := api.DirectoryResolve.Call(ctx, api.ToSite(nc), name)
 	switch {
-	case api.IsStale(err): // the majority may have created the directory meanwhile
+	// The policy service that has refused lacks a quorum, so its state may be outdated. The majority of the nodes may
+	// have created the directory meanwhile.
+	case api.IsStale(err):
 		return "", fault.New(fault.NoQuorum, "%s", err.Error())
 	case err == nil && d.Role != events.Master:
 		return "", fault.New(fault.NotPrimary, "%s is not primary at %s", name, redact.URL(s.URL))
@@ -209,10 +211,12 @@ func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.At
 	if err != nil {
 		return nil, err
 	}
-	// The owner validates a log's state, unless a power cut has rolled that state back.
+	// The owner checks the state that the front log presents in req. That is not enough if a power cut has rolled the
+	// log back to an earlier promotion than the client has served.
 	logIsCurrent := hasLog && served[req.State.History].Promotion <= req.State.Promotion
 	nothingToValidate := len(served) == 0 && l.wanted.UUID == ""
 	if len(l.sites) == 1 && (logIsCurrent || nothingToValidate) {
+		// The zero candidate has no error, so the only site may be used.
 		return make([]candidate, 1), nil
 	}
 

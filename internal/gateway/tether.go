@@ -87,7 +87,8 @@ func (c *Client) tether(ctx context.Context, name events.ImageName, req devicepr
 	if err != nil {
 		return err
 	}
-	opened.Name = name.Image // of its names, the one by which the process reconnects
+	// An image may have several names. The tether records the one by which the process reconnects.
+	opened.Name = name.Image
 	return d.link.beginTether(image.hold, opened, req)
 }
 
@@ -105,6 +106,8 @@ func (l *link) beginTether(h *hold, opened clientproto.Opened, req deviceproto.R
 		return nil
 	}
 	hasLoss := l.losses.Has(loss.Image{History: l.state.History, ID: h.Image})
+	// There is no proof if the image has lost writes, if the owner does not report the content's version, or if the right
+	// to write was handed over, so that another client may have written.
 	if hasLoss || opened.Content == nil || h.handedOverAt != 0 {
 		return errNotTethered
 	}
@@ -235,6 +238,7 @@ func (i *Image) checkNoOtherWriter() error {
 			continue
 		}
 		if !m.isTether() {
+			// A block device writes to the image. Only a session that has already requested the right to write may go on.
 			if !i.writer {
 				return i.link.errMapped(i.info.Name)
 			}

@@ -87,7 +87,9 @@ func (s *starter) build(ctx context.Context) (string, error) {
 		earlier := s.local.label()
 		o.Metadata = earlier.XML()
 		o.Disks = s.sources(s.local.disks(earlier), s.local.text, earlier, version)
-		o.Libvirt = stored.Libvirt(o.Libvirt) // the operator has not removed what the other host's libvirt could not hold
+		// The stored definition may come from an older libvirt, and lack the elements that this version did not know.
+		// Build the earlier definition for that version too, so that those elements do not count as removed on purpose.
+		o.Libvirt = stored.Libvirt(o.Libvirt)
 		built.XML, err = s.keepLocalParts(ctx, built.XML, o)
 	}
 	return withPolicy(built.XML, s.permits.policy(s.label())), err
@@ -235,7 +237,8 @@ func (s *starter) networks(ctx context.Context, d *definition.Definition) (map[s
 		return nil, err
 	}
 	devices, err := s.host.Conn.Interfaces(ctx)
-	listed := err == nil // not every libvirt has that driver; a missing bridge then fails the start
+	// Not every libvirt can list the host's devices. A bridge is then assumed to exist, and the start fails if it does not.
+	listed := err == nil
 
 	chosen := map[string]definition.Network{}
 	for _, card := range d.Interfaces {

@@ -98,7 +98,8 @@ func (s *starter) needsOf(text string) (n needs, err error) {
 // ignores an unknown port group, which puts the guest into another VLAN.
 func (s *starter) checkPortGroups(ctx context.Context, text string) error {
 	n, err := s.needsOf(text)
-	if err != nil || s.atHome() { // there `virsh start` would do the same
+	// A host that has the guest's current definition is not checked, because `virsh start` would start the guest there too.
+	if err != nil || s.atHome() {
 		return err
 	}
 	has, err := s.supplies(ctx, false)
@@ -108,7 +109,8 @@ func (s *starter) checkPortGroups(ctx context.Context, text string) error {
 	for _, card := range n.Devices.All {
 		switch missing := has.missingPortGroup(card); {
 		case missing == "":
-		case s.stored.Permit.Host == s.result.Host: // a move that has failed must be able to start it where it ran
+		case s.stored.Permit.Host == s.result.Host:
+			// The guest last ran at this host. Only warn, so that a move that has failed can start it here again.
 			s.warn("the host %s lacks %s, so the guest may be in the wrong VLAN", s.result.Host, missing)
 		default:
 			return s.withWayPast(fault.New(fault.NotFound, "the host %s lacks %s", s.result.Host, missing))
@@ -129,7 +131,8 @@ func (s *starter) supplies(ctx context.Context, withFilters bool) (supplies, err
 func (h Host) supplies(ctx context.Context, withFilters bool, unknown func(file string, _ error)) (has supplies, err error) {
 	has.lacks = func(file string) bool {
 		lacks, err := h.Conn.Lacks(ctx, file)
-		if err != nil { // no failure, because a stopped storage pool on a folder that exists has the same effect
+		// An error does not fail the check. libvirt also gives one for an existing folder that has a stopped storage pool.
+		if err != nil {
 			unknown(file, err)
 		}
 		return lacks

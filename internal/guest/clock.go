@@ -51,7 +51,7 @@ func (d domain) hasAgent() bool {
 			State string `xml:"state,attr"`
 		} `xml:"devices>channel>target"`
 	}
-	_ = xml.Unmarshal([]byte(d.text), &parsed) // it has been read before
+	_ = xml.Unmarshal([]byte(d.text), &parsed) // the text has been parsed before, so it is valid
 	for _, c := range parsed.Channels {
 		if c.Name == agentChannel {
 			return c.State != "disconnected"

@@ -82,7 +82,8 @@ func noteDeparture(ctx context.Context, site Site, host Host, name events.Direct
 		return err
 	}
 	r, err := dir.read(ctx)
-	if err != nil || r.Directory != name.String() { // a clone has the original's record
+	// A record that names another directory was cloned from there, so this directory has no guest of its own.
+	if err != nil || r.Directory != name.String() {
 		return err
 	}
 	p, err := host.permits(ctx, r.UUID)
@@ -94,6 +95,7 @@ func noteDeparture(ctx context.Context, site Site, host Host, name events.Direct
 		return err
 	}
 
+	// r.Incoming is set during a live migration. A missing domain may then just have moved to the other host.
 	permittedHere := p.holds(r.Permit) && r.Incoming.Token == ""
 	switch {
 	case d.protected(), !permittedHere, r.Phase == record.Protecting: // the guest has not left at this host
@@ -226,7 +228,8 @@ func (d directory) retire(ctx context.Context, image record.Device, host Host, f
 	r.Phase = record.Released
 	r.Permit = record.Permit{Epoch: epoch, Host: r.Permit.Host} // without a token, no host may run the guest
 	r.Incoming = record.Permit{}
-	if err := record.Write(ctx, image, r); err != nil { // this commits it
+	// This write makes the retirement final. If noteGuest fails afterwards, running the command again repeats it.
+	if err := record.Write(ctx, image, r); err != nil {
 		return err
 	}
 	return d.noteGuest(ctx, r, "")

@@ -33,8 +33,9 @@ func (d domain) failsAtRestart() bool {
 	return d.label().resumable() && slices.ContainsFunc(d.ownDisks(), domainDisk.failsAtRestart)
 }
 
-// exposed reports whether a restart of the gateway would give a running guest I/O errors, on a disk for which the user
-// has not chosen an error policy with that effect. It is false for the guest of a drill or on a backup.
+// exposed reports whether a restart of the gateway would give a running guest I/O errors. A disk does not count if the
+// user has chosen an error policy for it that passes errors on to the guest. The result is false for a guest that a
+// drill has started, or that runs from a backup.
 func (d domain) exposed() bool {
 	if !d.lasting() {
 		return false
@@ -46,7 +47,8 @@ func (d domain) exposed() bool {
 	})
 }
 
-// Exposed returns the names of the host's exposed guests, in order. It needs no site.
+// Exposed returns the names of the host's running guests that a restart of their gateway would give I/O errors (see
+// [domain.exposed]), in order. It needs no site.
 func (h Host) Exposed(ctx context.Context) (names []string, _ error) {
 	handles, err := h.Conn.Domains(ctx)
 	for _, handle := range handles {

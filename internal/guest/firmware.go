@@ -27,9 +27,11 @@ const (
 
 func nvramStem(domain string) string { return definition.VariablesStem(domain) }
 
-// checkLeftovers fails if the host has files of UEFI variables or TPM state under the name or UUID that the guest is
-// started with (in as). Such files were left by an undefined domain, and the guest would read them, or the hook would
-// overwrite them. Files that belong to earlier, the host's previous definition of the same guest, are allowed.
+// checkLeftovers fails if the host already has files of UEFI variables or TPM state for the name or UUID that the guest
+// is to get. The parameter as has that name and UUID. Such files were left by a domain that libvirt no longer has. The
+// guest would read them, or libvirt's hook would overwrite them.
+//
+// The parameter earlier is the host's previous definition of the same guest. Its files are allowed.
 func checkLeftovers(ctx context.Context, at files, stored *definition.Definition, as Started, earlier domain) error {
 	var stems []string // how the paths of the guest's firmware files begin
 	if stem := nvramStem(as.Name); stored.UEFI && !strings.HasPrefix(earlier.nvramFile(), stem) {
@@ -54,8 +56,8 @@ func checkLeftovers(ctx context.Context, at files, stored *definition.Definition
 
 // newestFirmware returns the UEFI variables and TPM state that the guest's record should have. It reads the host's
 // files if they are current, and otherwise returns the record's state. The files are current if they descend from the
-// record's state, or if the guest has run on them under the present permit. ran is set if the guest runs at this host,
-// or has just stopped here.
+// record's state, or if the guest has run on them under the present permit. The caller sets ran if the guest runs at
+// this host, or has just stopped here.
 func newestFirmware(ctx context.Context, p *permits, d domain, r record.Record, ran bool) (f record.Firmware, err error) {
 	current := p.basedOn(r) || (ran && p.used(r.Permit))
 	if !current {
@@ -68,9 +70,11 @@ func newestFirmware(ctx context.Context, p *permits, d domain, r record.Record, 
 	return f, err
 }
 
-// readSteady returns the content of a firmware file. qemu changes the file in place, so one read may be torn. The file
-// is therefore read until two reads agree, or the first equals stored, the content in the guest's record. If the file
-// is missing or empty, the result is stored.
+// readSteady returns the content of a firmware file. The parameter stored is the content that the guest's record has.
+// readSteady returns that content if the file is missing or empty.
+//
+// qemu changes the file in place, so one read may be torn. The file is therefore read until two reads agree, or the
+// first read equals the record's content.
 func readSteady(ctx context.Context, from files, file string, stored []byte) ([]byte, error) {
 	if file == "" {
 		return stored, nil

@@ -71,7 +71,8 @@ func (h *hook) noteTimelines(ctx context.Context) (changed string, _ error) {
 	for _, k := range h.domain.generationDisks() {
 		req := deviceproto.Request{Verb: deviceproto.Inspect, Image: k.image()}
 		reply, err := h.ask(ctx, h.domain.label().Gateway, req)
-		if cannotTell(err) || fault.CodeOf(err) == fault.NotFound { // qemu says what is missing
+		// Skip the disk if the NBD server cannot report timelines. Skip a missing image too, because qemu will report it.
+		if cannotTell(err) || fault.CodeOf(err) == fault.NotFound {
 			continue
 		}
 		if err != nil {

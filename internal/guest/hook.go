@@ -89,7 +89,8 @@ func (h *hook) run(ctx context.Context, call HookCall) (err error) {
 		},
 	}
 	step := steps[call.Operation]
-	if step == nil { // above all "reconnect", whose failure would kill a running guest
+	// All other operations succeed unchecked. That matters most for "reconnect", whose failure kills a running guest.
+	if step == nil {
 		return nil
 	}
 
@@ -257,7 +258,8 @@ func (h *hook) prepareArrival(ctx context.Context, r record.Record) error {
 	if h.permits.holds(r.Permit) && r.Incoming.Token == "" {
 		return errors.Join(h.enter(starting), h.checkGeneration(ctx), h.adoptFirmware(ctx, r))
 	}
-	// The state arrives with the guest, but libvirt needs a file for the NVRAM.
+	// The migration itself brings the UEFI variables and the TPM state. But libvirt needs the file of the variables
+	// (NVRAM) to exist, so create it if it is missing.
 	if err := h.install(record.Firmware{NVRAM: r.Firmware.NVRAM}, false); err != nil {
 		return err
 	}
@@ -307,6 +309,7 @@ func (h *hook) started(ctx context.Context) error {
 	if err := h.forgetRun(ctx); err != nil {
 		return err
 	}
+	// A migration was announced, but only qemu's command line shows whether this process really receives one.
 	if h.stage() == arriving {
 		switch migrating, err := h.files.awaitsMigration(h.domain); {
 		case err != nil:
@@ -333,7 +336,9 @@ func (h *hook) beginMigration(ctx context.Context, r record.Record) (record.Reco
 	if r.Permit.Token == "" { // the source runs it without a permit
 		return r, notPermitted(h.domain, r)
 	}
-	if r.Incoming.Token != "" && !h.permits.holds(r.Incoming) { // it is not known which of two hosts is the source
+	// After an unfinished migration to another host, the guest may run at either end of it. So the source of this
+	// migration is not known.
+	if r.Incoming.Token != "" && !h.permits.holds(r.Incoming) {
 		return r, fault.New(fault.Busy, "the record of %s has an unfinished migration to the host %s: first run `%s` where the guest runs",
 			h.domain.Name, r.Incoming.Host, hints.Command("guest", "sync", h.domain.Name))
 	}
@@ -363,6 +368,7 @@ func (h *hook) release(ctx context.Context, reason string) error {
 			return endMigration(r, arrived), nil
 		case h.permits.holds(r.Permit):
 			r.Firmware, err = newestFirmware(ctx, h.permits, h.domain, r, true)
+			// This host is the source of any migration. If libvirt gives no reason, the migration counts as completed.
 			migrated := r.Incoming.Token != "" && (reason == "-" || reason == "migrated")
 			return endMigration(r, migrated), err
 		}
@@ -372,14 +378,16 @@ func (h *hook) release(ctx context.Context, reason string) error {
 	h.timeout = min(h.timeout, briefTimeout)
 	return h.withRecord(ctx, h.timeout, func(ctx context.Context, image record.Device, r record.Record) error {
 		next, err := stopped(ctx, r)
-		if err == nil && (update{old: r, next: next}).changes() { // even the lock is a write
+		// rewrite locks the record, and taking that lock is itself a write. So call it only if the record changes.
+		if err == nil && (update{old: r, next: next}).changes() {
 			err = h.rewrite(ctx, image, stopped)
 		}
 		if !h.permits.holds(next.Permit) {
 			return err
 		}
 		err = errors.Join(err, h.noteDisks(ctx, reason))
-		// The guest's gateway may have followed a forced fail-over, which a resync can undo.
+		// The disks may have got new timelines while the guest ran, if its gateway followed a forced fail-over. Note
+		// them, so that the next start notices if a resync has undone that fail-over.
 		_, timelinesErr := h.noteTimelines(ctx)
 		return errors.Join(err, timelinesErr)
 	})

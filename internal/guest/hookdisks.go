@@ -47,7 +47,8 @@ func (h *hook) prepareWithDisks(ctx context.Context) error {
 		return fault.New(fault.Busy, "a disk of %s is being copied: wait for `guest protect` or `guest release`, or end the copy with `%s`",
 			h.domain.Name, hints.Words("virsh", "destroy", helper))
 	}
-	// A killed move may just have changed the definition. A power cut must not undo that once the guest has written.
+	// A command that was moving a disk may have changed the domain's definition just before it was killed. Make the
+	// definition durable, or a power cut could point it back at the old disk after the guest has written to the new one.
 	if err := vfs.IgnoreMissing(vfs.OS().SyncDir(h.files.path("/etc/libvirt/qemu"))); err != nil {
 		return err
 	}

@@ -55,7 +55,8 @@ func dialGateway(ctx context.Context, l Label, image string) (export, error) {
 func (h *hook) withRecord(ctx context.Context, timeout time.Duration, f func(context.Context, record.Device, record.Record) error) error {
 	dialing, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	image, _, err := h.open(dialing, record.ImageName) // a lost write leaves an earlier record, which is whole
+	// Whether the record's image has lost writes is ignored, because a lost write leaves an earlier, complete record.
+	image, _, err := h.open(dialing, record.ImageName)
 	if err != nil {
 		return h.unserved(err)
 	}
@@ -81,6 +82,7 @@ func (h *hook) read(ctx context.Context, image record.Device) (record.Record, er
 	if err == nil {
 		return r, checkIdentity(h.domain, r)
 	}
+	// An error with a fault code is about the record itself. Any other comes from the connection.
 	if _, ofRecord := errors.AsType[*fault.Error](err); ofRecord {
 		return r, err
 	}

@@ -33,7 +33,9 @@ func (h *hook) noteDisks(ctx context.Context, reason string) error {
 		if err != nil {
 			return fault.Ignore(fault.Usage, err) // a gateway of release 0.3.0 does not know the question
 		}
-		if h.givenUp() { // the guest's memory belongs to no content that is known
+		// The watcher has decided that this guest must never be resumed, so its memory fits no known content of the
+		// disk. A restore will find that "unknown" differs from the disk's version.
+		if h.givenUp() {
 			version = "unknown"
 		}
 		versions[name.String()] = version

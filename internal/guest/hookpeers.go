@@ -76,7 +76,7 @@ func cannotTell(err error) bool {
 // because an operator has decided on it.
 func (h *hook) awaitPeers(ctx context.Context) error {
 	l := h.domain.label()
-	if l.Backup != "" {
+	if l.Backup != "" { // the guest's disks come from `backup serve`, and not from a site
 		return nil
 	}
 	for {
@@ -87,7 +87,9 @@ func (h *hook) awaitPeers(ctx context.Context) error {
 			h.peerWait = ""
 		case err == nil:
 			h.peerWait = peerWait(awaited, string(settings), l.Directory)
-		case ctx.Err() == nil || h.peerWait == "": // otherwise the time ran out during a wait, whose reason stays
+		case ctx.Err() == nil || h.peerWait == "":
+			// The request has failed. If ctx has ended during a wait for other sites, this case is skipped, so that the
+			// error below gives the reason for that wait.
 			h.peerWait = ""
 			return h.unserved(err)
 		}

@@ -110,7 +110,8 @@ func (root localFiles) noteCounts(ctx context.Context, d domain, failed map[stri
 		count := failed[k.Alias.Name]
 		baselines := baselinesIn(names, d.UUID, k.Target.Dev)
 		switch {
-		case count == 0, slices.Contains(baselines, count): // a lower count is that of a disk that was attached again
+		// Even a count below the baseline is new, because the count starts from zero when a disk is attached again.
+		case count == 0, slices.Contains(baselines, count):
 		case len(baselines) == 0:
 			err = root.noteError(d.UUID, k.image()+"; the errors may be older than its protection")
 		default:
@@ -186,6 +187,8 @@ func (h *hook) resetErrors(ctx context.Context) error {
 	if h.stage() != restoring {
 		err = vfs.IgnoreMissing(h.files.Remove(ctx, errorsFile(uuid)))
 	} else if text, found := h.files.notedErrors(uuid); found {
+		// The note may exist only as the copy that outlasts a reboot of the host. That copy is removed below, so write
+		// the note itself again.
 		err = h.files.noteError(uuid, text)
 	}
 	return errors.Join(err, h.permits.dropNote(ctx, errorsNote))

@@ -68,6 +68,8 @@ func (s Site) List(ctx context.Context) ([]Summary, error) {
 			if r.Phase == record.Protected {
 				all[i].addReports(ctx, directory{Directory: d, site: s})
 			}
+			// A record that names another directory was copied from there, as by a clone. Its permit is for the original
+			// guest.
 			if r.Permit.Token != "" && r.Directory == name.String() {
 				all[i].Host = r.Permit.Host
 			}
@@ -95,7 +97,8 @@ func (g *Summary) addReports(ctx context.Context, dir directory) {
 	}
 }
 
-// Annotate adds what the host knows of guests: their state, their exposure, and unprotected disks that no sync has recorded yet.
+// Annotate adds what the host knows of its guests: their state, whether a restart of the gateway would give them I/O
+// errors (Exposed), and unprotected disks that their records do not list yet.
 func (h Host) Annotate(ctx context.Context, guests []Summary) error {
 	domains, err := h.domains(ctx)
 	for _, d := range domains {

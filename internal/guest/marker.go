@@ -27,7 +27,9 @@ func setMarker(ctx context.Context, at files, names []string, d defined) error {
 	if !d.lasting() || slices.Contains(names, markerPrefix+d.UUID) {
 		return nil
 	}
-	if d.Metadata.Label.Policies == "" { // release 0.4.0 has not noted the old disks
+	// Only release 0.4.0 wrote labels without Policies. It made no markers of the guest's old disks, by which the hook
+	// recognizes the guest's old XML under a new UUID. Markers of the MAC addresses take their place.
+	if d.Metadata.Label.Policies == "" {
 		for _, mac := range d.MACs {
 			if err := at.Touch(ctx, oldMarker(d.UUID, d.Name, mac.Address)); err != nil {
 				return err
@@ -37,7 +39,8 @@ func setMarker(ctx context.Context, at files, names []string, d defined) error {
 	if err := at.Touch(ctx, markerFile(d.UUID)); err != nil {
 		return err
 	}
-	// A release removes the label and then the marker, and may have done both since d was read.
+	// `guest release` removes the label and then the marker, and may have done both since d was read. So check again,
+	// and remove the new markers if the domain is no longer protected.
 	now, err := describe(ctx, d.handle, hypervisor.Inactive)
 	if now.protected() {
 		return err

@@ -36,7 +36,8 @@ func (h Host) MarkOldDisk(ctx context.Context, d *hypervisor.Domain, location st
 // domain would run on outdated disks. Marker files reveal it: each stands for a guest's name together with a trait,
 // which is the location of a disk from before the protection, or a MAC address.
 func (root localFiles) checkNamesake(ctx context.Context, d domain) error {
-	names, _ := root.List(ctx, permitFolder) // no failure of Tidemark's may stop another domain
+	// The error is ignored, because a failure of Tidemark must not keep an unprotected domain from starting.
+	names, _ := root.List(ctx, permitFolder)
 	var markers []string
 	match := func(trait, file string) { // file is empty unless the trait is a disk's file
 		for _, name := range names {

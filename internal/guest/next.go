@@ -31,7 +31,8 @@ func (s *starter) atHome() bool {
 	return s.permitted() && len(s.replaced) == 0
 }
 
-// nextDefinition returns the definition that a start would use, and puts it into the result. It changes nothing.
+// nextDefinition returns the domain XML that a start would use, and stores it in s.result.XML. It changes nothing at
+// the host or at the site.
 func (s *starter) nextDefinition(ctx context.Context) (text string, err error) {
 	switch {
 	case s.options.Own != nil:
@@ -39,6 +40,7 @@ func (s *starter) nextDefinition(ctx context.Context) (text string, err error) {
 	case s.keepsDefinition():
 		s.kept, err = s.local.handle.XML(ctx, hypervisor.Inactive|hypervisor.Secure)
 		text = s.kept
+		// s.lenient asks for a draft that the operator can edit, even if the guest could not start with it.
 		if err == nil && !s.active() && !s.lenient {
 			text = s.replaceHardware(text)
 			err = s.dir.checkDisks(s.newest())

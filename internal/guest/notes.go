@@ -43,7 +43,7 @@ func setLabel(ctx context.Context, handle *hypervisor.Domain, l Label) error {
 // in l's directory, it records the present driver settings, so that a release can restore them.
 func (d domain) notedLabel(l Label) Label {
 	settings := notes{}
-	if d.protected() { // a copy of a domain has the notes of the original
+	if d.protected() { // otherwise any notes in the label were copied from another domain
 		l.Skipped = d.Metadata.Label.Skipped
 		settings = parseNotes(d.Metadata.Label.Settings)
 	}
@@ -60,9 +60,10 @@ func (d domain) notedLabel(l Label) Label {
 	return l
 }
 
-// withNotes returns a new definition's XML, whose label now lists the disks that are excluded from protection, and the
-// disks' original driver settings. Both come from the guest's record. The host's earlier definition fills any gaps,
-// because a host of release 0.4.0 does not pass these facts on.
+// withNotes adds two lists to the label in text, the XML of a new definition: the disks that are excluded from
+// protection, and the disks' original driver settings. Both come from the guest's record. The host's earlier definition
+// fills any gaps, because a host of release 0.4.0 does not pass these facts on. withNotes also removes an excluded
+// disk's PCI address if another device has it.
 func (s *starter) withNotes(text string) string {
 	d, err := parseDomain(text)
 	if err != nil { // libvirt will say why

@@ -10,10 +10,10 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// withoutOverlays returns the domain with each overlay on one of the record's images, as from an external snapshot,
-// shown as that image. At the host with the permit, such an overlay has the guest's latest writes, so it must not be
-// mistaken for an outdated disk that has replaced the image. An overlay stays if live, the running domain, uses the
-// image directly.
+// withoutOverlays returns the domain with some disks' sources replaced. If a disk is an overlay on one of the record's
+// images, as after an external snapshot, the result shows that image as the disk's source. At the host with the permit,
+// such an overlay has the guest's latest writes, so it must not be mistaken for an outdated disk that has replaced the
+// image. live is the running domain. If it uses the image directly, the overlay is not replaced.
 func (d domain) withoutOverlays(r record.Record, live domain) domain {
 	d.Disks = slices.Clone(d.Disks)
 	for i, k := range d.Disks {

@@ -52,7 +52,8 @@ func (o *OwnXML) name() string {
 	return strings.TrimSpace(o.Name)
 }
 
-// ownDefinition returns the operator's definition with the guest's identity and label, by which the hook knows it.
+// ownDefinition checks the XML that the operator has given to a start, and returns it with the guest's name, UUID and
+// label. libvirt's hook recognizes the guest by those.
 func (s *starter) ownDefinition(ctx context.Context) (string, error) {
 	if err := s.checkOwnTakesEffect(ctx); err != nil {
 		return "", err
@@ -96,6 +97,7 @@ func (s *starter) labelOwn() (domain, error) {
 	}
 
 	const metadata = "domain metadata"
+	// First remove the error policies that Tidemark has set. Only the old label tells them from the user's.
 	text := withPolicy(own.text, "")
 	text = withoutElements(text, "domain name", "domain uuid", labelPath, metadata+" {urn:tidemark:move:1}move")
 

@@ -161,7 +161,9 @@ func (p *permits) store(ctx context.Context, to record.Device, old, next record.
 	if err := record.Write(ctx, to, next); err != nil {
 		return err
 	}
-	if used && !p.basedOn(next) { // the last base must stay
+	// The host has no base for the firmware state in next, so dropOthers would remove all bases of the permit. One must
+	// stay, because it is the proof that the host has used the permit.
+	if used && !p.basedOn(next) {
 		return nil
 	}
 	return p.dropOthers(ctx, next)

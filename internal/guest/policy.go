@@ -186,7 +186,8 @@ func (h Host) applyPolicy(ctx context.Context, handle *hypervisor.Domain) error 
 	if persistent, err := handle.Persistent(ctx); err != nil || !persistent {
 		return err
 	}
-	// libvirt cannot replace a definition conditionally, so nothing comes between this look and the change.
+	// Define would overwrite any change made after this read, because libvirt cannot replace a definition conditionally.
+	// So the definition is read last, directly before it is replaced.
 	d, err := describe(ctx, handle, hypervisor.Inactive|hypervisor.Secure)
 	if err != nil || !d.protected() || d.Metadata.Move.Stage != "" {
 		return err

@@ -84,7 +84,8 @@ type reloadState struct {
 
 // needsReload reports whether a guest must be saved and restored to get the error policy that pauses it. That is so if
 // it runs and is exposed: a restart of its gateway would give it I/O errors. It fails for a guest that must be left
-// alone, such as one that is paused or that another command has saved. It is not for a guest that a reload has saved.
+// alone, such as one that is paused or that another command has saved. It must not be called for a guest that a reload
+// has saved, because it would take that save for another command's.
 func (s reloadState) needsReload() (bool, error) {
 	switch {
 	case s.state == hypervisor.Paused && s.saved:
@@ -164,7 +165,8 @@ func (r *reloader) run(ctx context.Context) error {
 	return nil
 }
 
-// look returns the guest's state. If settled is set, it first waits until libvirt has ended a save or a restore.
+// look returns the guest's state. If the parameter settled is true, it first waits until libvirt has finished any save
+// or restore of the guest.
 func (r *reloader) look(ctx context.Context, settled bool) (reloadState, error) {
 	deadline := time.Now().Add(transitTimeout)
 	for {
@@ -182,7 +184,8 @@ func (r *reloader) look(ctx context.Context, settled bool) (reloadState, error) 
 
 // announce tells the caller what the reload will do, and reports whether it goes on. A dry run ends here.
 func (r *reloader) announce() bool {
-	r.result.NewGeneration = r.before.GenerationID != nil // libvirt renews it at every restore
+	// If the guest has a generation ID, libvirt gives it a new one at every restore.
+	r.result.NewGeneration = r.before.GenerationID != nil
 	r.options.Announce(r.result)
 	if r.options.DryRun {
 		r.result.Outcome = WouldReload
@@ -274,7 +277,8 @@ func (r *reloader) restore(ctx context.Context, failure error) error {
 		}
 
 		if s.exposed() {
-			if err := r.guest.SetSavedXML(ctx, reloadedXML(s.text)); err != nil { // it is better exposed than off
+			// If the policy cannot be set, the guest is started without it, because that is better than leaving it off.
+			if err := r.guest.SetSavedXML(ctx, reloadedXML(s.text)); err != nil {
 				failure = fmt.Errorf("libvirt refuses the policy for its saved memory (%w): %s", err, shutDownInstead)
 			}
 		}

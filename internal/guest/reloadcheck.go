@@ -92,8 +92,10 @@ func (g *hostedGuest) checkSavable(ctx context.Context, live domain) error {
 	if err := xml.Unmarshal([]byte(live.text), &n); err != nil {
 		return err
 	}
-	n.NVRAM.Template = ""                                                    // it has its own file by now
-	has, err := g.host.supplies(ctx, n.hasFilters(), func(string, error) {}) // it warns of no file that it cannot look for
+	// A running guest has its own NVRAM file, and no longer needs the template.
+	n.NVRAM.Template = ""
+	// The empty callback ignores the files whose presence cannot be checked.
+	has, err := g.host.supplies(ctx, n.hasFilters(), func(string, error) {})
 	if err != nil {
 		return err
 	}
@@ -212,7 +214,7 @@ func (g *hostedGuest) checkAtGateway(ctx context.Context, live domain) error {
 	}
 	var tethered tethers
 	_ = json.Unmarshal([]byte(noted), &tethered) // a note that cannot be read proves nothing
-	if tethered.Never != "" {
+	if tethered.Never != "" {                    // the host has noted a reason never to resume this guest
 		return live.refuseLoss(tethered.Never)
 	}
 
@@ -229,7 +231,10 @@ func (g *hostedGuest) checkAtGateway(ctx context.Context, live domain) error {
 	})
 }
 
-// refuseAtGateway fails if the gateway serves no primary, awaits other sites, or has ended a tether of the guest.
+// refuseAtGateway fails if the gateway serves no primary of the guest's directory, if the hook would still wait for
+// peer sites, or if a tethered disk is not served or its tether has ended. ask sends a request to the gateway. settings
+// is the text of [SettingsFile]. The check passes if the gateway does not support these requests, or only libvirt can
+// reach its socket.
 func refuseAtGateway(live domain, tethered tethers, settings string, ask func(deviceproto.Request) (deviceproto.Reply, error)) error {
 	directory := live.label().Directory
 	reply, err := ask(deviceproto.Request{Verb: deviceproto.Peers, Image: directory + "/" + record.ImageName})
@@ -248,7 +253,9 @@ func refuseAtGateway(live domain, tethered tethers, settings string, ask func(de
 	}
 
 	for _, k := range live.ownDisks() {
-		if k.Source.Dev != "" || tethered.lacks(k) { // the gateway has no tether to vouch for
+		// Vouch asks whether a tethered disk is still as the guest left it. Skip a mapped block device, which needs no
+		// tether, and a disk that has none yet.
+		if k.Source.Dev != "" || tethered.lacks(k) {
 			continue
 		}
 		_, err := ask(deviceproto.Request{Verb: deviceproto.Vouch, ID: live.UUID, Image: k.image(), Process: tethered.Process})
@@ -280,7 +287,7 @@ func (g *hostedGuest) checkErrorsNoted(ctx context.Context, live domain) error {
 // those errors would never be reported. failed has qemu's count of failed requests, by the disk's alias. names lists
 // the files in [runFolder], where the watcher notes the errors and counts that it has seen.
 func refuseUnnotedErrors(live domain, failed map[string]uint64, names []string) error {
-	if slices.Contains(names, path.Base(errorsFile(live.UUID))) {
+	if slices.Contains(names, path.Base(errorsFile(live.UUID))) { // the watcher has noted errors of this guest
 		return nil
 	}
 	for _, k := range live.fallibleDisks() {
@@ -311,7 +318,8 @@ func (g *hostedGuest) checkRoom(ctx context.Context, dir directory, memory uint6
 	defer cancel()
 	nodeReport := api.HostReport.At(status.Node, events.ServiceJournal)
 	report, err := nodeReport.Call(limited, g.site.Client, api.ReportRequest{Unusual: true})
-	if fault.Ignore(fault.Denied, err) != nil { // a driver's key may not ask
+	// A driver's key is denied this report. The room is then computed without the site's disk.
+	if fault.Ignore(fault.Denied, err) != nil {
 		return err
 	}
 	if room := roomToSave(folder, report.Disk); memory > room {

@@ -145,6 +145,8 @@ func (g *hostedGuest) readOptional(ctx context.Context, file string) (string, er
 	return string(text), vfs.IgnoreMissing(err)
 }
 
+// setClock sets the guest's clock after a reload. before is the domain as it was before the reload. setClock does
+// nothing if the guest has no agent, or if the host's settings say not to set clocks.
 func (g *hostedGuest) setClock(ctx context.Context, before domain) error {
 	if !before.hasAgent() {
 		return nil

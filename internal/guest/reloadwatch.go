@@ -19,7 +19,8 @@ type reloadWatch struct {
 	since map[string]time.Time // of those that are off, by UUID
 }
 
-// round is a [duty]. It reports the guests that have been off with the note of a reload for longer than [reloadGapMax].
+// round is a [duty]. It reports the guests whose reload (a save and restore of their memory) seems to be stuck: they
+// have the reload's note file, and have been off for longer than [reloadGapMax].
 func (w *reloadWatch) round(_ context.Context, _ Host, domains []watched) (all []Trouble) {
 	since := map[string]time.Time{}
 	for _, d := range domains {

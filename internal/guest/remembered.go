@@ -123,7 +123,8 @@ func (h *hook) startTimeout() time.Duration {
 		return h.timeout
 	case !h.repeatable(), h.commanded(), h.files.exists(startFile(h.domain.Name)): // it is no autostart
 		return h.timeout
-	case h.timeout > HookTimeoutDefault: // the operator prefers waiting
+		// The operator has raised the timeout, and so prefers waiting. The wait is shortened less.
+	case h.timeout > HookTimeoutDefault:
 		return min(h.timeout, briefTimeout)
 	}
 	return min(h.timeout, hurriedTimeout)
@@ -139,10 +140,13 @@ func (h *hook) conclude(ctx context.Context, operation string, err error) error 
 		if err == nil { // "prepare" follows
 			return nil
 		}
-		defer func() { _ = h.enter(starting) }() // no "release" follows, and the next start may be a plain one
+		// libvirt does not call the hook with "release" after a refused restore. So reset the stage here, because the next
+		// start may be a plain one.
+		defer func() { _ = h.enter(starting) }()
 	}
 
-	if h.obstacle != "" && h.repeatable() { // no operator sees the refusal of an autostart
+	// This may be an autostart, whose refusal no operator sees. The watcher reports the stored failure.
+	if h.obstacle != "" && h.repeatable() {
 		failed := rememberedStart{Domain: d.Name, UUID: d.UUID, Permits: h.permits.names, Reason: h.obstacle, Failed: true}
 		return errors.Join(err, h.files.remember(failed))
 	}
@@ -158,7 +162,8 @@ func (h *hook) conclude(ctx context.Context, operation string, err error) error 
 		return errors.Join(fault.New(fault.NotReady, "%s. Repeat the command later", refusal), h.files.forgetStart(d.Name))
 	}
 
-	_ = h.files.Touch(ctx, gaveUpFile) // without it the next guest only waits longer
+	// This file shortens the wait of the next guests (see startTimeout). If it cannot be written, they only wait longer.
+	_ = h.files.Touch(ctx, gaveUpFile)
 	start := rememberedStart{Domain: d.Name, UUID: d.UUID, Permits: h.permits.names, Reason: err.Error(), ForPeers: h.peerWait != ""}
 	if err := h.files.remember(start); err != nil {
 		return fault.New(fault.NotReady, "%s. Repeat the command later, because the start cannot be remembered: %w", refusal, err)

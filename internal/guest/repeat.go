@@ -70,7 +70,8 @@ func (r *repeater) round(ctx context.Context, _ Host, domains []watched) (troubl
 	for _, s := range r.queue {
 		i := slices.IndexFunc(domains, func(d watched) bool { return d.UUID == s.UUID && d.Name == s.Domain && d.protected() })
 		if i < 0 {
-			// A definition that libvirt has stored may be newer than the round's list of domains.
+			// The domain may have been defined after the round has listed the domains. So it counts as gone only if libvirt
+			// has no file with its definition either.
 			if !r.hook.files.exists(definitionFolder + "/" + s.Domain + ".xml") {
 				r.forget(s.Domain, "its domain is gone")
 			}
@@ -123,7 +124,9 @@ func (r *repeater) refresh() {
 		case s.cancel == nil || slices.Contains(next, s):
 		case s.begun.IsZero():
 			s.cancel()
-		default: // the hook has removed its file, and libvirt is not done
+		default:
+			// The hook has removed the start's file, but libvirt is still starting the guest. The start goes to the head of
+			// the queue, so that the other starts still wait for it.
 			next = slices.Insert(next, 0, s)
 		}
 	}

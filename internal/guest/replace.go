@@ -41,7 +41,7 @@ func (h hardware) cpu() string {
 // the user.
 func (r Replacements) apply(text string) (_ string, changes []string) {
 	var had hardware
-	if xml.Unmarshal([]byte(text), &had) != nil { // the filter says what is wrong with it
+	if xml.Unmarshal([]byte(text), &had) != nil { // invalid XML is reported when the definition is filtered
 		return text, nil
 	}
 	machine := had.Type.Machine

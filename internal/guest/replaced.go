@@ -36,7 +36,9 @@ func (d domain) replacements(r record.Record, live domain) (targets []string) {
 		if k.removable() || isImage || runsOnOtherDisk {
 			continue
 		}
-		// A skip is no excuse at the target of a lost image, because old XML can also bring back a skip.
+		// A disk at the target of a lost image counts even if the label excludes it from protection, because old XML
+		// can also bring back an old exclusion. If all images are lost, a disk at any other target counts too, unless
+		// it is known to be unprotected.
 		atLostTarget := slices.ContainsFunc(lost, func(was record.Disk) bool { return was.Target == target })
 		knownOutside := d.skips(k) || slices.Contains(r.Unprotected(), target)
 		if atLostTarget || (allLost && !knownOutside) {
@@ -99,7 +101,9 @@ func (c Choice) CheckReplacements(ctx context.Context, handle *hypervisor.Domain
 func (s *starter) findReplacements(ctx context.Context) error {
 	live, err := s.local.running(ctx)
 	d := s.local.domain
-	if s.permitted() { // otherwise the guest may have written to the images since
+	// An overlay on an image has the guest's latest writes only at the host with the permit. At any other host it may be
+	// outdated, because the guest may since have run elsewhere and written to the image.
+	if s.permitted() {
 		d = d.withoutOverlays(s.stored, live)
 	}
 	s.replaced = d.replacements(s.stored, live)
@@ -118,7 +122,7 @@ func (s *starter) findReplacements(ctx context.Context) error {
 // reportDetached warns of each unprotected disk that the host's earlier definition of the guest has, and that text, the
 // new definition, lacks.
 func (s *starter) reportDetached(text string) {
-	next, _ := parseDomain(text) // libvirt refuses what cannot be read
+	next, _ := parseDomain(text) // if the XML is malformed, libvirt reports that later
 	for _, k := range s.local.Disks {
 		file := k.Source.location()
 		stays := slices.ContainsFunc(next.Disks, func(n domainDisk) bool { return n.Source.location() == file })
@@ -134,7 +138,7 @@ func (s *starter) reportDetached(text string) {
 // guest's directory. The removed disks had replaced images and may be outdated, so the guest must not be able to boot
 // from them.
 func withoutFiles(text string, targets []string) (string, error) {
-	d, _ := parseDomain(text) // libvirt refuses what cannot be read
+	d, _ := parseDomain(text) // if the XML is malformed, libvirt reports that later
 	var disks strings.Builder
 	for _, target := range targets {
 		if k, found := d.disk(target); found && k.Source.imageIn(d.label()) == "" {

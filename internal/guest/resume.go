@@ -73,8 +73,9 @@ type guestRun struct {
 	clock      guestClock
 }
 
-// settle forgets the last pause of a guest that no disk error has paused since its resume. The reported trouble ends
-// after [steadyAfter], and the count of resumes is reset after [relapseWindow].
+// settle is called for a guest that no disk error keeps paused now, and forgets its last pause in two stages. The
+// reported trouble ends [steadyAfter] after the last resume, and the count of resumes is reset [relapseWindow] after
+// it.
 func (run *guestRun) settle() {
 	since := time.Since(run.tries.resumed)
 	if since > steadyAfter {
@@ -177,9 +178,12 @@ func (r *resumer) maintainRunning(ctx context.Context, run *guestRun, handle pau
 	run.nextTether = time.Now().Add(tetherInterval)
 
 	tethered, failure := r.files.tethers(d)
-	if failure == nil && tethered.Never == "" { // a guest that was given up and resumed by hand is still not trusted
+	// Never is set once a paused guest was found unsafe to resume. If an operator has resumed it anyway, its disks get no
+	// new tethers.
+	if failure == nil && tethered.Never == "" {
 		failure = r.tetherMissing(ctx, handle, d, tethered)
-		tethered, _ = r.files.tethers(d) // only what is stored counts, and an error leaves no disk noted
+		// Read the tethers again, because only stored ones count. After an error, all disks count as untethered.
+		tethered, _ = r.files.tethers(d)
 	}
 
 	switch err := r.checkTethers(ctx, d, tethered); {
@@ -236,7 +240,8 @@ func (r *resumer) tetherMissing(ctx context.Context, handle pausable, d domain, 
 	if maps.Equal(before, tethered.Disks) {
 		return failure
 	}
-	// A qemu that has paused meanwhile may have reconnected, to other content than its guest knows.
+	// If the guest has paused meanwhile, its qemu may have reconnected to a disk whose content has changed. A new tether
+	// would then vouch for content that the guest has never seen.
 	if state, err := handle.State(ctx); state != hypervisor.Running {
 		return err
 	}
@@ -291,7 +296,8 @@ func (r *resumer) maintainPaused(ctx context.Context, run *guestRun, handle paus
 		return nil
 	}
 
-	if still, err := handle.FailedDisk(ctx); still == "" { // the checks took time
+	// The checks took time, so make sure that a disk error still keeps the guest paused.
+	if still, err := handle.FailedDisk(ctx); still == "" {
 		return err
 	}
 	if time.Since(run.tries.resumed) > relapseWindow {
@@ -338,7 +344,9 @@ func (r *resumer) checkDisk(ctx context.Context, d domain, tethered tethers, k d
 		err = r.checkDevice(ctx, d.label().Gateway, k.image())
 	case !noted:
 		err = never("the gateway was not keeping it for the guest when that paused")
-	case version != "": // a gateway of release 0.4.0 gave that version, with which its successor can tether the disk
+	case version != "":
+		// A gateway of release 0.4.0 had no tethers, and gave the disk's version instead. An upgraded gateway can tether
+		// the disk now, given that version.
 		if err = tethered.tether(ctx, r.ask, d, k); err == nil {
 			err = r.files.storeTethers(d.UUID, tethered)
 		}
@@ -391,13 +399,16 @@ func (r *resumer) checkPermit(ctx context.Context, d domain) error {
 	}
 	defer func() { _ = image.Close(ctx) }() // it has not written
 
-	// The peers come first, because their answer may turn the gateway to another site.
+	// The peers are checked before the record is read. If one has taken over, the gateway may switch to that site, and
+	// the record must be read from there.
 	if err := r.checkPeers(ctx, d.label()); err != nil {
 		return err
 	}
 	stored, err := record.Read(ctx, image)
 	if err != nil {
-		cancel() // a clean disconnect would end a loss
+		// The error may report that the image has lost writes. The gateway stops reporting that once a session that got
+		// the error has disconnected cleanly. Cancelling makes the deferred Close break the connection instead.
+		cancel()
 		return fault.New(fault.NotReady, "its record cannot be read: %v", err)
 	}
 

@@ -39,7 +39,8 @@ func separateGateway(ctx context.Context, ask askFunc, socket, domain string) (b
 		_, err := ask(ctx, socket, deviceproto.Request{Verb: deviceproto.Separate, Guest: domain})
 		unreachable := errors.Is(err, fs.ErrPermission) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED)
 		if !unreachable && fault.CodeOf(err) != fault.NotReady {
-			return err == nil, nil // a refusal is no failure: any other kind of server refuses
+			// A refusal is no failure, because a gateway that never runs in a site's process refuses the request.
+			return err == nil, nil
 		}
 		if unreachable || !wait.Sleep(ctx, dialInterval) {
 			return false, fmt.Errorf("keep the gateway in its own process: %w", err)
@@ -146,7 +147,7 @@ func (root localFiles) notedSeparateNeeds() (all []Vulnerable) {
 func guestsAt(all []Vulnerable, sockets []string) (names []string) {
 	for _, need := range all {
 		isTheirs := func(socket string) bool {
-			ours, _ := os.Stat(socket) // without a result, nothing is the same file
+			ours, _ := os.Stat(socket) // after an error, SameFile returns false
 			theirs, _ := os.Stat(need.Gateway)
 			return os.SameFile(ours, theirs)
 		}

@@ -31,6 +31,7 @@ func startFromBackup(ctx context.Context, timeout time.Duration, host Host, name
 	}
 	defer func() { _ = image.Close(ctx) }() // each write was durable when it returned
 
+	// A real start needs a writable export, and a dry run a read-only one. A draft of the XML accepts either.
 	if image.ReadOnly() != o.DryRun && !o.Draft {
 		return s.result, fault.New(fault.Usage, "a start needs `backup serve` with --scratch, and a dry run needs it without, because a read would pin the backup")
 	}

@@ -91,8 +91,8 @@ func (d directory) ReadAt(ctx context.Context, p []byte, off uint64) error {
 		return err
 	}
 
-	// A host of release 0.3.0 lacks the request above. The one below is only the fallback, because a drill's key may not
-	// send it.
+	// A host of release 0.3.0 lacks the request above, which then fails as Busy. The request below works there. It is
+	// not tried first, because a drill's key may not send it.
 	for piece := range slices.Chunk(p, api.ContentReadMax) {
 		data, err := api.ReadContent(ctx, d, api.ContentRequest{
 			ContentName: api.ContentName{Image: record.ImageName},
@@ -107,8 +107,8 @@ func (d directory) ReadAt(ctx context.Context, p []byte, off uint64) error {
 }
 
 // checkPrimary fails unless the directory is a primary that no other site is known to have replaced. replaceable is
-// true if it may yet learn of a fail-over: it has taken no write since its site started, and a peer has not answered. A
-// write could then cause a split brain.
+// true if the primary may yet learn that it was replaced: it has taken no write since its site started, and a peer has
+// not answered. A write could then cause a split brain.
 func (d directory) checkPrimary(ctx context.Context) (replaceable bool, _ error) {
 	if d.Role != events.Master {
 		return false, fault.New(fault.NotPrimary, "%s is a replica at this site, and a guest runs only on a primary: use the primary's site, or see `%s`",
@@ -183,7 +183,8 @@ func (d directory) noteGuest(ctx context.Context, r record.Record, left api.Depa
 // write that image, which a temporary client takes. If another client has the right, locked waits for it until a
 // timeout.
 func (d directory) locked(ctx context.Context, f func(record.Device) error) (err error) {
-	if d.isDrill() { // only its drill uses it, whose key cannot attach
+	// A drill's clone needs no lock, because only that drill uses it. A drill's key could not attach a client anyway.
+	if d.isDrill() {
 		return f(d.site.Client.GuestImage(d.Directory))
 	}
 
@@ -205,7 +206,8 @@ func (d directory) locked(ctx context.Context, f func(record.Device) error) (err
 		return err
 	}
 	defer link.Close()
-	found, _ := d.image(record.ImageName) // the record's image may be newer than the list
+	// If the record's image was created after the images were listed, it is not found, and is opened by its name.
+	found, _ := d.image(record.ImageName)
 	image, err := link.Open(ctx, cmp.Or(found.UUID, record.ImageName), "", false)
 	if err != nil {
 		return err

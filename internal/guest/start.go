@@ -121,7 +121,8 @@ func Start(ctx context.Context, site Site, host Host, name events.DirectoryName,
 	if _, err := dir.checkPrimary(ctx); err != nil {
 		return s.result, err
 	}
-	// The lock lasts until qemu has the disks open, which is how the next start learns of this one.
+	// The lock is held until qemu has the disks open. A later start then sees the open disks, and so knows that the guest
+	// runs.
 	err = dir.locked(ctx, func(image record.Device) error { return s.run(ctx, image) })
 	return s.result, err
 }
@@ -154,7 +155,9 @@ func (s *starter) run(ctx context.Context, image record.Device) (err error) {
 	if err := s.define(ctx); err != nil {
 		return err
 	}
-	if s.renews() { // only now has the definition lost the generation ID that the notes of timelines were about
+	// The notes of timelines belong to the guest's old generation ID. They may be dropped only now that define has
+	// removed that ID from the definition.
+	if s.renews() {
 		if err := s.permits.forgetTimelines(ctx); err != nil {
 			return err
 		}
@@ -275,6 +278,7 @@ func (s *starter) checkUnused(ctx context.Context, r record.Record) error {
 	if s.active() {
 		return fault.New(fault.Busy, "%s is migrating, or runs at this host without a permit and perhaps on outdated disks: shut it down, and repeat the command", s.local.Name)
 	}
+	// A clone, or a guest on a backup, does not share its disks with the guest's earlier runs.
 	if s.hasOwnDisks() {
 		return nil
 	}
@@ -370,12 +374,14 @@ func (s *starter) takeOver(ctx context.Context, image record.Device) error {
 		return err
 	}
 
-	if err := s.checkUnused(ctx, old); err != nil { // the former host has started it meanwhile
+	// Check again, because the former host may have started the guest meanwhile. If so, put the old record back.
+	if err := s.checkUnused(ctx, old); err != nil {
 		return errors.Join(err, record.Write(context.WithoutCancel(ctx), image, old))
 	}
 	s.stored = next
 	if s.options.Backup == "" {
-		_ = s.dir.noteGuest(ctx, next, "") // the next sync repeats it, and the guest must not stay off for it
+		// An error must not keep the guest off. The next sync of the guest's record stores the note again.
+		_ = s.dir.noteGuest(ctx, next, "")
 	}
 	return nil
 }
@@ -392,7 +398,9 @@ func (s *starter) boot(ctx context.Context) error {
 	switch failed, err := d.FailedDisk(ctx); {
 	case err != nil:
 		return err
-	case failed != "": // only the watcher knows whether it may go on
+		// A disk error has paused the guest. Only the host's watcher knows whether it may be resumed, so the start must not
+		// do that.
+	case failed != "":
 		return fault.New(fault.Busy, "an error of its disk %s has paused %s: see `%s`, or power it off with `%s` and repeat the command",
 			failed, d.Name(), hints.Command("status"), hints.Words("virsh", "destroy", d.Name()))
 	}
@@ -433,14 +441,19 @@ func (s *starter) boot(ctx context.Context) error {
 // wait that long itself, because it would block libvirt.
 func (s *starter) launch(ctx context.Context) error {
 	d, files := s.result.Domain, s.host.Conn.Files()
-	_ = files.Remove(ctx, commandFile(d.UUID())) // Touch would keep the time of one that a killed command has left
+	// The command file tells the hook that an operator is starting the domain, so that it does not wait for peers. The
+	// hook ignores an old file, and Touch does not renew a file's time. So first remove any file that a killed command
+	// has left.
+	_ = files.Remove(ctx, commandFile(d.UUID()))
 	if err := files.Touch(ctx, commandFile(d.UUID())); err != nil {
 		return err
 	}
-	defer func() { // also after Ctrl-C, or a remembered start would skip the wait for peers
+	// Remove the file even after Ctrl-C. Otherwise a start that the watcher repeats would skip the wait for peers too.
+	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), briefTimeout)
 		defer cancel()
-		_ = files.Remove(ctx, commandFile(d.UUID())) // or else it expires
+		// If the removal fails, the hook ignores the file once it is old.
+		_ = files.Remove(ctx, commandFile(d.UUID()))
 	}()
 
 	began := time.Now()

@@ -60,7 +60,7 @@ func stop(ctx context.Context, site Site, host Host, name events.DirectoryName, 
 	if err != nil {
 		return err
 	}
-	if r.Phase != record.Protected { // Start would refuse it
+	if r.Phase != record.Protected { // Start refuses such a guest, so it could not be started again
 		return fault.New(fault.Busy, "%s is left alone, because its state is %q: finish `guest protect` or `guest release` first", d.Name, r.Phase)
 	}
 	if err := powerOff(ctx, d, o); err != nil {
@@ -82,7 +82,8 @@ func stop(ctx context.Context, site Site, host Host, name events.DirectoryName, 
 	if err := host.dropPermits(ctx, d.UUID); err != nil {
 		return err
 	}
-	return powerOff(ctx, d, o) // it may have been started while it still had its permit
+	// The guest may have been started again between the first powerOff and the removal of its permit.
+	return powerOff(ctx, d, o)
 }
 
 // powerOff asks a guest to shut down until it is off, or cuts its power if the options say so.
@@ -106,7 +107,8 @@ func powerOff(ctx context.Context, d defined, o StopOptions) error {
 				d.Name, ErrStillRunning, timeout, state)
 		case state == hypervisor.Running && time.Since(asked) >= shutdownInterval:
 			asked = time.Now()
-			_ = d.handle.Shutdown(ctx) // an agent may end before it answers, so only the state counts
+			// The error is ignored, because the guest's agent may be shut down before it answers. The state shows the result.
+			_ = d.handle.Shutdown(ctx)
 		}
 		if !wait.Sleep(ctx, statePollInterval) {
 			return ctx.Err()

@@ -45,7 +45,8 @@ func Sync(ctx context.Context, site Site, host Host) (all []Synced, _ error) {
 	if err != nil {
 		return nil, err
 	}
-	names, _ := host.Conn.Files().List(ctx, permitFolder) // each protected guest reports that failure
+	// The error is ignored here, because the sync of each protected guest reads this folder too, and reports it.
+	names, _ := host.Conn.Files().List(ctx, permitFolder)
 	for _, d := range domains {
 		if !d.protected() || d.label().Drill {
 			continue
@@ -61,7 +62,8 @@ func Sync(ctx context.Context, site Site, host Host) (all []Synced, _ error) {
 	return append(all, syncDeparted(ctx, site, host, names, domains)...), nil
 }
 
-// SyncDomain updates the record of one domain. It never defers.
+// SyncDomain updates the record of one domain. Unlike [Sync], it writes even to a primary that may yet learn that
+// another site has replaced it.
 func SyncDomain(ctx context.Context, site Site, host Host, name string) (Synced, error) {
 	d, err := host.domain(ctx, name)
 	if err != nil {
@@ -73,8 +75,8 @@ func SyncDomain(ctx context.Context, site Site, host Host, name string) (Synced,
 	return syncDomain(ctx, site, host, d, false)
 }
 
-// syncDomain gives a domain this host's error policy, and updates its record. A failure of the first step is only noted
-// in the result.
+// syncDomain gives a domain this host's error policy, and updates its record. A failure to set the policy is only noted
+// in the result. For mayDefer, see [syncRecord].
 func syncDomain(ctx context.Context, site Site, host Host, d defined, mayDefer bool) (Synced, error) {
 	if d.label().Backup != "" {
 		return Synced{Domain: d.Name, Directory: d.label().Directory}, fault.New(fault.Busy, "%s", onBackup(d.Name, d.label()))
@@ -111,7 +113,8 @@ func syncRecord(ctx context.Context, site Site, host Host, d defined, mayDefer b
 	case code == fault.NotPrimary:
 		return syncAtGateway(ctx, dir, host, d, fault.New(code, "this site does not have the primary of %s", name))
 	case siteUnavailable && d.state.Active():
-		// No site says whether to defer, but a guest that runs writes to the same primary anyway.
+		// It is unknown whether the primary may have been replaced. But the running guest writes to that primary anyway,
+		// so deferring the record would prevent no split brain.
 		return syncAtGateway(ctx, dir, host, d, err)
 	}
 
@@ -127,7 +130,7 @@ func syncRecord(ctx context.Context, site Site, host Host, d defined, mayDefer b
 		return result, err
 	case !u.changes():
 		result.Outcome = Unchanged
-		if !replaceable {
+		if !replaceable { // noteGuest may write too, and so could cause a split brain
 			err = dir.noteGuest(ctx, u.next, u.departure())
 		}
 	case replaceable && mayDefer:
@@ -137,7 +140,9 @@ func syncRecord(ctx context.Context, site Site, host Host, d defined, mayDefer b
 		err = dir.update(ctx, host, d.handle, func(*record.Record) {})
 	}
 
-	if err == nil && d.state.Active() { // the disks of a guest that is off may have gone back in time already
+	// Only an active guest is known to match its disks' present timelines. The disks of a guest that is off may have
+	// gone back in time since it last ran, and noting their timelines now would hide that.
+	if err == nil && d.state.Active() {
 		err = dir.noteFirstTimelines(ctx, host, d.domain)
 	}
 	return result, cmp.Or(err, d.refuseReplacements(u.replaced), dir.checkDisks(u.next))
@@ -193,10 +198,12 @@ func updateAtGateway(ctx context.Context, dir directory, host Host, d defined) (
 
 	prepare := func() (update, error) {
 		u, err := prepareUpdate(ctx, dir, image, host, d.handle)
-		u.next.DirectoryID = u.old.DirectoryID // a gateway does not tell the primary's
+		// A gateway does not tell the directory's ID at the primary's site, so the stored ID stays.
+		u.next.DirectoryID = u.old.DirectoryID
 		return u, err
 	}
-	if u, err = prepare(); err != nil || !u.changes() { // taking the lock is a write, so it needs a change too
+	// Taking the lock is itself a write to the image. So the lock is taken only if the record must change.
+	if u, err = prepare(); err != nil || !u.changes() {
 		return u, err
 	}
 	if err := record.Lock(ctx, image); err != nil {
@@ -226,9 +233,9 @@ func (u update) departure() api.Departure {
 
 func (u update) changes() bool { return !reflect.DeepEqual(u.old, u.next) }
 
-// update stores the domain's present definition and firmware state in the guest's record, after change has edited the
-// new record. It reads the host's state only once the record is locked, because anything read earlier could overwrite a
-// newer state that libvirt's hook has stored since.
+// update stores the domain's present definition and firmware state in the guest's record. The function change may edit
+// the new record first. update reads the host's state only once the record is locked, because anything read earlier
+// could overwrite a newer state that libvirt's hook has stored since.
 func (d directory) update(ctx context.Context, host Host, handle *hypervisor.Domain, change func(*record.Record)) error {
 	return d.locked(ctx, func(image record.Device) error {
 		u, err := prepareUpdate(ctx, d, image, host, handle)
@@ -279,7 +286,9 @@ func prepareUpdate(ctx context.Context, dir directory, from record.Reader, host 
 			return u, err
 		}
 		u.next, err = capture(ctx, dir, u.permits, d, next)
-		if len(u.replaced) > 0 { // the images still have the guest's data, so any start must find them
+		// If the domain was redefined with other disks in place of its images, the images still have the guest's data.
+		// So the record keeps the old definition, and any start from the record uses the images.
+		if len(u.replaced) > 0 {
 			u.next.Definition = next.Definition
 			u.next.Disks = next.Disks
 			u.next.Skipped = next.Skipped
@@ -355,7 +364,8 @@ func notPermitted(d domain, r record.Record) error {
 	retire := hints.Command("guest", "retire", d.label().Directory)
 	cleanUp := "`" + undefine + "` and `" + retire + "` remove it from this host"
 	var otherwise string
-	if r.UUID == "" { // a host without any permit does not wait for the record
+	// The hook refuses a host without any permit before it reads the record. The guest may then have been released.
+	if r.UUID == "" {
 		otherwise = " or `guest list` shows it as released. If it is released, " + cleanUp
 	}
 	switch {

@@ -109,7 +109,8 @@ func (c tethers) tether(ctx context.Context, ask askFunc, d domain, k domainDisk
 	case fault.CodeOf(err) == deviceproto.Ended:
 		delete(c.Disks, k.key())
 	case fault.CodeOf(err) == fault.Usage && req.Found == "":
-		// A gateway of release 0.4.0 has no tethers, so the disk's version is noted for its successor.
+		// A gateway of release 0.4.0 has no tethers, and refuses the request. So note the disk's present version. A
+		// later attempt sends it, as Found, to the newer gateway that replaces this one.
 		req.Verb = deviceproto.Inspect
 		reply, err := ask(ctx, d.label().Gateway, req)
 		if err == nil {

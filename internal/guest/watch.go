@@ -85,7 +85,8 @@ type watcher struct {
 	troubles [][]Trouble // of each duty
 }
 
-// Watch looks after the guests of this machine until ctx ends. It waits for a libvirt that is away.
+// Watch looks after the guests of this machine until ctx ends. While libvirt cannot be reached, it keeps trying to
+// connect.
 func Watch(ctx context.Context, o WatchOptions) {
 	w := &watcher{WatchOptions: o}
 	gateways := &locator{ask: askGateway}
@@ -202,8 +203,9 @@ func (h Host) survey(ctx context.Context, last []watched) (all []watched, _ erro
 	return all, nil
 }
 
-// readWatched reads a domain's state and definition, and its live XML if it is active. mark is kept in the result, so
-// that the watcher can later tell cheaply whether the domain has changed.
+// readWatched reads a domain's state and definition, and its live XML if it is active. mark holds the cheap signs of a
+// change that survey has just collected, such as the times of libvirt's files. It is kept in the result, for the next
+// survey to compare.
 func readWatched(ctx context.Context, handle *hypervisor.Domain, mark glance) (d watched, err error) {
 	if d.defined, err = inspect(ctx, handle); err != nil {
 		return d, err
@@ -211,7 +213,7 @@ func readWatched(ctx context.Context, handle *hypervisor.Domain, mark glance) (d
 	d.live = d.domain
 	d.mark = mark
 	d.read = time.Now()
-	d.mark.paused = d.state == hypervisor.Paused // it may have changed since the list was made
+	d.mark.paused = d.state == hypervisor.Paused // the state may have changed since survey listed the paused domains
 	if d.state.Active() {
 		d.live, err = describe(ctx, handle, hypervisor.Live)
 	}

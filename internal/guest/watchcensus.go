@@ -109,7 +109,8 @@ func homeFile(uuid string) string { return (&permits{uuid: uuid}).noteFile(homeN
 // result is zero if neither has them.
 func (c *census) homeOf(ctx context.Context, uuid string) home {
 	h, known := c.homes[uuid]
-	if !known { // without a note, only `guest sync` finds the directory
+	if !known {
+		// If the note is missing or unreadable, h stays zero. Only `guest sync` can then find the guest's directory.
 		text, _ := c.files.Read(ctx, homeFile(uuid), homeBytesMax)
 		_ = json.Unmarshal(text, &h)
 	}

@@ -135,7 +135,8 @@ func (r *reporter) reportTo(ctx context.Context, site admin.Config, warn func(er
 	var sent map[string]*delivery
 	var refused time.Time // when the site last denied a report
 	for wait.Sleep(ctx, roundInterval) && nc.IsConnected() {
-		if nc.Stats().Reconnects > 0 { // the site may have restarted, and then has no reports
+		// After a reconnect, the site may have restarted and lost all reports. The caller's next call sends them all again.
+		if nc.Stats().Reconnects > 0 {
 			return
 		}
 		if denied.Swap(false) {
@@ -165,8 +166,8 @@ func (d delivery) isDue(s sighting, now time.Time) bool {
 	return !now.Before(d.next) || !reflect.DeepEqual(s, d.what)
 }
 
-// send sends one site those of the round's reports about guests that are due. last has the previous attempt for each
-// guest, by UUID and directory. The result takes its place in the next call.
+// send sends the round's reports about guests to one site, but only those that are due. last has the previous attempt
+// for each guest, by UUID and directory. The caller passes the result as last in the next call.
 func (r *round) send(ctx context.Context, nc *nats.Conn, last map[string]*delivery) map[string]*delivery {
 	ctx, cancel := context.WithDeadline(ctx, r.at.Add(reportTimeout))
 	defer cancel()
@@ -183,7 +184,9 @@ func (r *round) send(ctx context.Context, nc *nats.Conn, last map[string]*delive
 			continue
 		}
 		group.Go(func() error {
-			if time.Since(d.resolved) > rereadInterval { // an ended replica gives its name to a new directory, and still answers
+			// Look the directory's ID up again from time to time. An ended replica may have given its name to a new
+			// directory. It still answers under the old ID, so no error would show that the ID is outdated.
+			if time.Since(d.resolved) > rereadInterval {
 				d.id = ""
 			}
 			d.what = s
@@ -195,10 +198,12 @@ func (r *round) send(ctx context.Context, nc *nats.Conn, last map[string]*delive
 			return nil
 		})
 	}
-	_ = group.Wait() // a site says so itself if it lacks a report
+	_ = group.Wait() // failures are not passed on, because a site itself warns of a missing report
 	return all
 }
 
+// send sends the report to the host of its directory. If d has no ID for the directory, send first looks it up and
+// stores it.
 func (d *delivery) send(ctx context.Context, nc *nats.Conn) error {
 	if d.id == "" {
 		name, err := events.ParseDirectory(d.what.directory)

@@ -35,5 +35,6 @@ func (s Site) Users(ctx context.Context, name events.DirectoryName, r record.Rec
 		return nil, err
 	}
 	u, err := dir.users(ctx, r)
-	return u.current, fault.Ignore(fault.Denied, err) // a drill's key may not list sessions, and can move nothing
+	// A drill's key is not allowed to list sessions. That is no error, because such a key cannot move a guest either.
+	return u.current, fault.Ignore(fault.Denied, err)
 }

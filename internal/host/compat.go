@@ -10,10 +10,11 @@ import (
 // feed, so it learns how far the journal reaches only from the heads that are sent to the directory's head subject.
 func (h *Heads) hasLegacyFollower() bool {
 	return slices.ContainsFunc(h.service.Followers.Others(h.id), func(c events.PositionCommitted) bool {
-		if c.Site == h.service.Node.Site.UUID { // a copy at this site needs only changes
+		if c.Site == h.service.Node.Site.UUID { // a copy at this site needs a head only when the head has changed
 			return false
 		}
-		if c.Reads > 0 { // a follower that reports its revision uses a feed, and never subscribes to the subject
+		// Release 0.1.0 does not set Reads. A follower that sets it uses a feed, and never subscribes to the subject.
+		if c.Reads > 0 {
 			return false
 		}
 		// An awaited follower is a former primary that has not returned yet.

@@ -41,7 +41,7 @@ func ConflictName(image string, at events.Position) string {
 	return events.DeriveName(image, conflictInfix+at.String())
 }
 
-// isConflictName reports whether [ConflictName] can have returned a name.
+// isConflictName reports whether name has the form of a result of [ConflictName].
 func isConflictName(name string) bool {
 	i := strings.LastIndex(name, conflictInfix)
 	if i < 0 {
@@ -365,8 +365,8 @@ type divergence struct {
 // directory's history lacks. common is the last position that the two share. The images that have changed after common
 // become conflict images. It returns the name under which to preserve the copy, or "" if no image has changed.
 //
-// applied is the position up to which the copy's files may have been written. If that is after the position that the
-// store has recorded as applied, all images count as changed.
+// The parameter applied is the position up to which the copy's files may have been written. It can be after the store's
+// own record, [store.Store.Applied]. The store then cannot tell which images have changed, so all count as changed.
 func (d *Directory) MarkDiverged(st *store.Store, common, applied events.Position) (name string, err error) {
 	ended := st.Applied().Position
 	marker := conflictMarker{Images: st.ImagesChangedSince(common), Diverged: &divergence{
@@ -459,7 +459,7 @@ func (d *Directory) RemoveSpare(keep string) error {
 	for _, folder := range folders {
 		marker, readErr := readMarker(d.Service.FS, folder)
 		onlyTrash := errors.Is(readErr, fs.ErrNotExist) || (readErr == nil && len(marker.Images) == 0)
-		if onlyTrash { // the other copies have the trash too
+		if onlyTrash { // nothing is lost, because the directory's copies at other nodes have the trash too
 			err = errors.Join(err, d.Service.FS.RemoveAll(folder))
 		}
 	}

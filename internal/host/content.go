@@ -80,7 +80,9 @@ func (c Contents) describe(n api.ContentName) (api.Content, error) {
 	case c.Catalog.ReadOnly:
 		// The text changes whenever the image does, so the client can tell whether it has changed during the reads.
 		content.Versions = st.ShownVersions(image)
-	default: // versions prove nothing here, because reads also see writes that are not applied yet
+	// The image is writable here. Its versions would not show every change, because reads also see writes that are
+	// not applied yet.
+	default:
 		content.Writable = true
 	}
 	return content, nil

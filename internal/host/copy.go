@@ -186,7 +186,8 @@ func assemble(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Confi
 // Borrowed reports whether the copy only reads another copy's journal; see [Borrow].
 func (c *Copy) Borrowed() bool { return c.borrowed }
 
-// OpenConflicts opens the copies that resyncs have replaced and preserved.
+// OpenConflicts sets c.Conflicts. It opens the directory's earlier copies that resyncs have replaced but not deleted,
+// and has the service watch their files.
 func (c *Copy) OpenConflicts() {
 	conflicts := OpenConflicts(c.Dir.Service.FS, c.Dir.Folder(), c.Dir.Log)
 	for _, kept := range conflicts.replaced {
@@ -383,7 +384,8 @@ func (c *Copy) tryAccept(ctx context.Context, m Message) (err error) {
 	switch {
 	case c.staging && spaceClassOf(m.Decoded) == diskspace.Release: // the message carries data
 		err = c.CheckStagingSpace()
-	case c.borrowed: // the images need space even without an append
+	// Nothing is appended to a borrowed journal, but applying the message still takes disk space.
+	case c.borrowed:
 		err = c.Dir.Service.Space.Check(spaceClassOf(m.Decoded))
 	default:
 		sequence, err = c.append(ctx, m)
@@ -486,7 +488,7 @@ func (h *Heads) publish(last uint64, moved bool, build func() *events.HeadAdvanc
 	switch {
 	case changed:
 		h.journal.Head(head, last)
-	// Origin is the primary's head, which a replica relays. Pressed means that the journal is short of space.
+	// Origin is the primary's head, which a replica relays. Pressed asks the followers to checkpoint.
 	case !legacy && head.Origin == nil && !head.Pressed: // only Origin and Pressed can change with time alone
 		return 0, nil
 	case !legacy:
@@ -500,9 +502,9 @@ func (h *Heads) publish(last uint64, moved bool, build func() *events.HeadAdvanc
 	return again, h.service.Bus.Send(head)
 }
 
-// withdrawRelayed withdraws the last head from the feeds if it relays the primary's head (its Origin). It is called
-// when a replica stops keeping its head current. The stale head would tell the next follower that the primary was heard
-// a moment ago.
+// withdrawRelayed withdraws the last head from the feeds if that head relays the primary's head (its Origin). It is
+// called when a replica stops keeping its head current. The relayed head says how long ago the primary was heard. Once
+// stale, it would wrongly tell the next follower that this was only a moment ago.
 func (h *Heads) withdrawRelayed() {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -44,12 +44,13 @@ func (w DamageWatch) Run(ctx context.Context, st *store.Store) error {
 	}
 	var quarantined []store.QuarantinedImage
 	for poller := w.Wakeup.Poller(); ; {
-		consistent := st.Consistent() // a first sync quarantines images without an entry
+		consistent := st.Consistent()
 		now := st.QuarantinedImages()
 		w.reportQuarantined(quarantined, now)
 		w.ReportRestored(quarantined, now)
 		quarantined = now
-		// In a consistent store only an entry can quarantine an image, and that notifies Wakeup.
+		// In a consistent store only a journal entry can quarantine an image, and that notifies Wakeup. A first sync
+		// quarantines images without an entry, so the store is polled until it is consistent.
 		idle := consistent && len(quarantined) == 0
 		if !poller.Next(ctx, damageCheckInterval, idle) {
 			return nil

@@ -24,7 +24,8 @@ type JournalHolds struct {
 	after map[string]events.Position
 }
 
-// Hold keeps the entries after a position, in place of what was held under that name.
+// Hold keeps the journal's entries later than the position after from being trimmed. It replaces any earlier hold with
+// the same name.
 func (h *JournalHolds) Hold(name string, after events.Position) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -41,9 +42,9 @@ func (h *JournalHolds) Release(name string) {
 	delete(h.after, name)
 }
 
-// ReadAfter calls each with every message from a mark to the journal's present end. It returns [applier.ErrTrimmed] if
-// the journal ends before the position applied, and [applier.ErrDiverged] if a message does not continue the history.
-// Other errors are those of [applier.Find].
+// ReadAfter calls the function each with every message from mark to the journal's present end. applied is the position
+// that the journal must at least reach. ReadAfter returns [applier.ErrTrimmed] if the journal ends earlier, and
+// [applier.ErrDiverged] if a message does not continue the history. Other errors are those of [applier.Find].
 func (h *JournalHolds) ReadAfter(ctx context.Context, mark events.Mark, applied events.Position,
 	each func(events.JournalMessage) error,
 ) error {
@@ -61,7 +62,8 @@ func (h *JournalHolds) ReadAfter(ctx context.Context, mark events.Mark, applied 
 			return err
 		}
 		position, chain := m.Continues()
-		if !mark.Same(events.Mark{Position: position, Chain: chain}) { // the caller's mark has no counts
+		// Only position and chain are compared, because the caller's mark lacks the counts of entries and bytes.
+		if !mark.Same(events.Mark{Position: position, Chain: chain}) {
 			return applier.ErrDiverged
 		}
 		mark = m.Ends()

@@ -69,6 +69,7 @@ func (j Jobs) List(ctx context.Context, name string) (_ []api.Job, changed <-cha
 	if err != nil { // a removed or renamed image may still have jobs under that name
 		return j.journalJobs(func(job store.Job) bool { return job.Name == name }), changed, err
 	}
+	// A restore involves every image, but it is a job of the whole directory.
 	ofImage := func(job store.Job) bool { return job.Involves(image.ID()) && job.Intent.Type != events.JobRestore }
 	return j.journalJobs(ofImage), changed, nil
 }

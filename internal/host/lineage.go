@@ -131,8 +131,8 @@ func (b SplitBrain) Describe(ctx context.Context, at RemoteCopy) *api.Split {
 	}
 
 	// The peer is asked before our own journal is searched for the times of writes. That search can use up the
-	// timeout, and it can fall back on the times of claims, whereas the request has no fallback. Below: 1 asks for a
-	// reply without tags.
+	// timeout, and it can fall back on the times of claims, whereas the request has no fallback. With the field Below set
+	// to 1, the reply has no tags.
 	sent := time.Now()
 	changed, err := at.read(ctx, api.HistoryRequest{Site: at.Self, Below: 1, Changed: true, Since: common.Position})
 	lead := clockLead(sent, time.Now(), changed.Now)

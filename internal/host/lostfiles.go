@@ -149,7 +149,8 @@ func (w *fileWatch) run(ctx context.Context) {
 		for _, s := range w.open() {
 			began := time.Now()
 			s.check(began)
-			busy += min(time.Since(began), filesCheckInterval/filesRestFactor) // any longer time was a wait for a checkpoint
+			// The time is capped, because a longer check has waited for a checkpoint. That is no work, and needs no rest.
+			busy += min(time.Since(began), filesCheckInterval/filesRestFactor)
 		}
 		rest = min(max(filesCheckInterval, busy*filesRestFactor), restoreIntervalMax)
 	}

@@ -57,9 +57,10 @@ func (b SplitBrain) promotedOver(ctx context.Context, at RemoteCopy, changed boo
 	return over
 }
 
-// clockLead returns how far another site's clock is ahead of ours at most, which is negative if that clock is slow.
-// theirs is a reading of that clock, taken during a request that lasted from sent to answered. The result is zero if
-// the reading is missing (zero), or lies within the request and so shows no difference.
+// clockLead returns an upper bound for how far another site's clock is ahead of ours. The result is negative if that
+// clock is slow. The parameter theirs is a reading of that clock, taken during a request. sent and answered are the
+// start and end of that request, by our clock. The result is zero if the reading is missing (zero), or lies within the
+// request and so shows no difference.
 func clockLead(sent, answered time.Time, theirs events.Instant) time.Duration {
 	if theirs == 0 {
 		return 0

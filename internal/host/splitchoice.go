@@ -27,7 +27,8 @@ func WritesSince(ctx context.Context, st *store.Store, journal *bus.Log, since e
 	h := HistoryOf(st)
 	first := since + 1 // the first entry after since
 	for _, t := range h.Tags {
-		if t.Predecessor.Position == first-1 { // a claim comes next, so the entry is in that tag or a later one
+		// If the previous tag ends right before first, the entry can only come after this claim.
+		if t.Predecessor.Position == first-1 {
 			first = t.Mark.Position + 1
 		}
 	}
@@ -94,6 +95,7 @@ func preferredSide(a, b *api.SplitSide) (keep *api.SplitSide, why string, sure b
 		a, b = b, a
 	}
 	promoted := a.Promoted > b.Promoted
+	// inUse reports whether x is the only primary, and has the newest writes.
 	inUse := func(x, y *api.SplitSide) bool { return x.Primary && !y.Primary && x.Writes.Until >= y.Writes.Until }
 
 	switch {

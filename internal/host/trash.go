@@ -64,7 +64,8 @@ func (t *Trash) Handlers() []rpc.Handler {
 	return []rpc.Handler{
 		onSettled(t.Catalog, api.TrashList, func(api.Nothing) (api.Trash, error) { return t.list(), nil }),
 		onSettled(t.Catalog, api.TrashInfo, func(r api.ImageRequest) (api.RemovedImage, error) { return t.Info(r.Image) }),
-		api.TrashRead.Handle(t.Catalog.ID, t.Read), // a restore has asked for the image's description first
+		// A read need not wait until the catalog is settled: a restore sends TrashInfo first, which has waited.
+		api.TrashRead.Handle(t.Catalog.ID, t.Read),
 		onSettled(t.Catalog, api.TrashRemove, func(r api.ImageRequest) (api.Nothing, error) {
 			t.Catalog.Conflicts.mu.Lock()
 			defer t.Catalog.Conflicts.mu.Unlock()
@@ -204,7 +205,8 @@ func (t *Trash) Run(ctx context.Context) {
 		}
 		if err != nil && err.Error() != logged {
 			logged = err.Error()
-			t.wakeup.Notify() // the store may have failed, which its compaction detects
+			// The cause may be that the whole store has failed. Wake its compaction, which detects that.
+			t.wakeup.Notify()
 			t.Log.Warn("trash maintenance failed", "error", err)
 		}
 		idle := err == nil && len(t.all()) == 0
@@ -343,7 +345,8 @@ func (c *Conflicts) trash() []trashed {
 
 // findTrash returns the retained image with a name, or [fault.NotFound]. The caller holds mu.
 func (c *Conflicts) findTrash(name string) (trashed, error) {
-	if strings.Contains(name, removedInfix) { // other lookups need not wait for the applier
+	// Listing the trash waits for the applier, so skip it for a name that cannot be that of a removed image.
+	if strings.Contains(name, removedInfix) {
 		for _, t := range c.trash() {
 			if t.name() == name {
 				return t, nil

@@ -75,6 +75,7 @@ func (m *Meter) Expect(bytes uint64) { m.count(0, bytes) }
 // Done counts work that is done.
 func (m *Meter) Done(bytes uint64) { m.count(bytes, 0) }
 
+// count adds to the bytes that are done and to the total, and reports the new progress.
 func (m *Meter) count(done, total uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -161,9 +162,9 @@ func (m *Meter) Admit(ctx context.Context, bytes uint64) error {
 	return ctx.Err()
 }
 
-// account returns how long a job must wait before it calls account again. A result of zero or less means that the job
-// may move its next step bytes now. The backlog counts the bytes that the job must still wait for, and account
-// subtracts the bytes that the bandwidth has allowed since the last call.
+// account returns how long a job must wait before it calls account again. step is the number of bytes that the job
+// wants to move next, and a result of zero or less means that it may move them now. The backlog counts the bytes that
+// the job must still wait for, and account subtracts the bytes that the bandwidth has allowed since the last call.
 //
 // Unless the job is paused, the wait is at most a second. A changed bandwidth is applied to all the time since the last
 // call, so that time must be short.

@@ -153,7 +153,8 @@ func conclude(j api.Job, err error, now time.Time) api.Job {
 	switch {
 	case err == nil:
 		j.Ending = events.JobCompleted
-		j.End = max(j.Cur, 1) // the progress is Cur of End bytes, and is to be complete even if no bytes were counted
+		// The progress is Cur of End bytes. A job that has counted no bytes shows as 1 of 1, so that it looks complete too.
+		j.End = max(j.Cur, 1)
 		j.Cur = j.End
 	case errors.Is(err, ErrCancelled):
 		j.Ending = events.JobCancelled
@@ -231,7 +232,7 @@ func (r *Run) describe() api.Job {
 	if j.Ending == "" {
 		done, left := r.Meter.Progress()
 		j.Cur = done
-		j.End = done + max(left, 1)
+		j.End = done + max(left, 1) // Cur == End would suggest that the job has completed
 	}
 	return j
 }

@@ -134,7 +134,8 @@ func (t *Tracker) leave(image Image, g *group, gotError, broken bool) {
 	}
 
 	lost := g.loss.Load() != nil
-	wasLast := g.sessions == 0 && t.groups[image] == g // a clear may have replaced the group
+	// If an operator has cleared the loss, the image may have a new group by now, which must stay.
+	wasLast := g.sessions == 0 && t.groups[image] == g
 	if wasLast && (g.reported || !lost) {
 		delete(t.groups, image)
 		t.unsaved = t.unsaved || lost
@@ -147,7 +148,7 @@ func (t *Tracker) leave(image Image, g *group, gotError, broken bool) {
 // does not count as reporting the loss to the guest.
 func (t *Tracker) Check(image Image, cleared events.Position, name string) error {
 	g := t.join(image, cleared)
-	defer t.leave(image, g, false, false)
+	defer t.leave(image, g, false, false) // as a session that has got no error, and has ended cleanly
 	if r := g.loss.Load(); r != nil {
 		return r.err(name)
 	}

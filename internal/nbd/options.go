@@ -74,6 +74,7 @@ func (h *handshake) enterTransmission(ctx context.Context, name string) *negotia
 		info:       h.deviceInfo(h.dev),
 		structured: h.structured,
 	}
+	// The metadata contexts that the client chose with SET_META_CONTEXT apply only to the export that it named there.
 	if h.meta.export == name {
 		result.contexts = h.selected(ctx)
 	}

@@ -216,7 +216,8 @@ func (o *outbox) push(r *request) {
 		}
 	}
 	o.queue = append(o.queue, r)
-	wake := len(o.queue) == 1 && !o.corked // otherwise the first push has woken the writer
+	// Only the first reply in the queue needs to wake the writer. While replies are held back (corked), uncork wakes it.
+	wake := len(o.queue) == 1 && !o.corked
 	o.mu.Unlock()
 	if wake {
 		o.signal()

@@ -54,7 +54,8 @@ func Open(dir string) (*Folder, error) {
 		}
 	}
 
-	parts, _ := os.ReadDir(f.node.LocksDir()) // without them, each store still has its own lock
+	// Take the locks that a running node holds. If they cannot be listed, each store is still protected by its own lock.
+	parts, _ := os.ReadDir(f.node.LocksDir())
 	for _, part := range parts {
 		lock, err := vfs.ReadOnly().Lock(filepath.Join(f.node.LocksDir(), part.Name()))
 		if errors.Is(err, vfs.ErrLocked) {

@@ -168,6 +168,7 @@ func (s *source) planLocal(ctx context.Context, img *store.Image, o Options) (_ 
 		return nil, fault.New(fault.Corrupt, "image %s is local, and no checkpoint here has its content", img.Name())
 	}
 
+	// Only the primary site has this content, and a primary's journal is always replayed.
 	o.Replay = true
 	p, err := s.local.planImage(content, o)
 	_, changed := s.firstOperation(img.ID())

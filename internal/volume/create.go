@@ -96,6 +96,8 @@ func newCreation(s *Site, name string, o Options) (c creation, err error) {
 		return c, err
 	}
 	c.target, err = c.id.parse()
+	// The digest of the options is part of the name, so that a call resumes only a draft with the same size, sharing and
+	// source.
 	c.draft = c.target.Image + newInfix + digest(fmt.Sprintf("%d %t %s", o.Size, o.Shared, o.From))
 	return c, err
 }
@@ -157,7 +159,8 @@ func (c creation) run(ctx context.Context) error {
 	if err := d.setMetadata(ctx, c.draft, keyRecord, string(text)); err != nil {
 		return err
 	}
-	return d.rename(ctx, c.draft, c.target.Image) // this commits
+	// The rename is the commit point: the volume exists from then on.
+	return d.rename(ctx, c.draft, c.target.Image)
 }
 
 // createEmpty creates the volume's directory, and in it an empty image under the volume's temporary name (the draft).

@@ -115,8 +115,8 @@ func (s *Site) DeleteSnapshot(ctx context.Context, id SnapshotID) error {
 				all[0].fullName(), all[i].fullName())
 		}
 
-		// The directory's history may be removed only if a deleted volume of this name owns it. That is read first, because
-		// the site removes a deleted volume's image, and so its metadata, with its last snapshot.
+		// The directory's history may be removed only if a deleted volume of this name owns the directory. The image's
+		// metadata say so. They are read first, because the site removes a deleted volume's image with its last snapshot.
 		c := cleanup{selects: inState(image, deleted)}
 		if c.history, err = d.ownedBy(ctx, c.selects); err != nil {
 			return err
@@ -318,7 +318,8 @@ func (d directory) discard(ctx context.Context, listed api.Image, schedules []ap
 // the caller wait for that.
 func (d directory) endCloning(ctx context.Context, image string) error {
 	draft := image
-	if i := strings.LastIndex(image, copyInfix); i > strings.LastIndex(image, newInfix) { // a copy is named after its draft
+	// While the site copies the source, the image has the draft's name with copyInfix and a suffix appended.
+	if i := strings.LastIndex(image, copyInfix); i > strings.LastIndex(image, newInfix) {
 		draft = image[:i]
 	}
 	metadata, err := d.metadata(ctx, image)
@@ -328,7 +329,7 @@ func (d directory) endCloning(ctx context.Context, image string) error {
 	if err := NewSite(d.nc).removeWorkSnapshot(ctx, metadata[keySource], workSnapshotFor(d.name, draft)); err != nil {
 		return err
 	}
-	if draft == image { // no copy is on its way
+	if draft == image { // the site is not copying into this image
 		return nil
 	}
 

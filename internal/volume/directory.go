@@ -51,7 +51,8 @@ func policy(nc *nats.Conn) api.Target {
 		_, err := repeat(ctx, func() (none api.Nothing, _ error) {
 			return none, api.ToSite(nc).Taking().Send(ctx, call)
 		})
-		if api.IsStale(err) { // a node without a quorum has answered, so something that it does not know may still exist
+		// A node without a quorum has answered. Its state may be outdated, so what it has not found may still exist.
+		if api.IsStale(err) {
 			return fault.New(fault.NoQuorum, "%w", err)
 		}
 		return err

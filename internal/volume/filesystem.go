@@ -94,7 +94,8 @@ func recognise(head []byte, size uint64) content {
 	if blocksPerGroup == 0 || (blocks-firstBlock)%blocksPerGroup == 0 {
 		slack = ext4SlackBytes
 	}
-	unjournaled := compatFeatures&compatJournal == 0 && incompatFeatures&incompatExtents != 0 // an ext2 stays what it is
+	// Only an ext4, which is recognised by its extents, may get a journal. An ext2 is left without one.
+	unjournaled := compatFeatures&compatJournal == 0 && incompatFeatures&incompatExtents != 0
 	return content{
 		fileSystem:   Ext4,
 		undersized:   size >= blocks*blockSize+slack,
@@ -123,7 +124,8 @@ func makeFileSystem(fileSystem, device string) error {
 	args := []string{"-q", "-F", "-b", strconv.Itoa(blockBytes), "-m", "0", "-E", "nodiscard", "-O", ext4Features, device}
 	if fileSystem == XFS {
 		args = []string{"-q", "-f", "-K", device}
-		// Newer versions turn on features that Linux 5.10 cannot mount. Older ones lack the switches.
+		// Newer versions of mkfs.xfs turn on features that Linux 5.10 cannot mount. Older versions reject the switches that
+		// turn those off, so each switch is tried first.
 		for _, off := range [][]string{{"-m", "metadir=0"}, {"-n", "parent=0"}, {"-i", "exchange=0"}, {"-i", "nrext64=0"}} {
 			if runTool("mkfs.xfs", slices.Concat([]string{"-N"}, off, args)...) == nil { // a dry run
 				args = slices.Concat(off, args)

@@ -254,7 +254,8 @@ func (h Host) warnNotGrown(id ID, err error) {
 // possible. The volume must already be attached for writing. attached describes the volume as it was looked up before
 // it was attached.
 func (h Host) mount(ctx context.Context, attached found, path, target string, o MountOptions) error {
-	v, err := h.Site.find(ctx, attached.ID) // again: until now another host could change it
+	// Look the volume up again, because another host could change it until it was attached here.
+	v, err := h.Site.find(ctx, attached.ID)
 	if err != nil {
 		return err
 	}
@@ -395,6 +396,7 @@ func (h Host) growUnmounted(ctx context.Context, v found, c content, path string
 	if !needed && v.image.Snapshots == 0 { // nothing to grow, and no snapshot of an earlier attempt to remove
 		return nil
 	}
+	// Do nothing if the file system is already mounted at another target.
 	if elsewhere, err := mountsOf(path); err != nil || len(elsewhere) > 0 {
 		return err
 	}

@@ -19,8 +19,8 @@ func ownsDirectory(image api.Image, metadata map[string]string) bool {
 	return volumeimage.OwnsDirectory(image.UUID, metadata)
 }
 
-// ownedBy reports whether one of the images that selects accepts owns the directory. The deletion of an owning image
-// may also remove the directory's history and snapshot schedule.
+// ownedBy reports whether an image owns the directory. It considers only the images for which the function selects
+// returns true. The deletion of an owning image may also remove the directory's history and snapshot schedule.
 func (d directory) ownedBy(ctx context.Context, selects func(image string) bool) (bool, error) {
 	images, err := d.images(ctx)
 	for _, image := range images {
@@ -80,8 +80,9 @@ func ownershipValue(image api.Image, owns bool) string {
 	return volumeimage.Disowned
 }
 
-// setOwnership records, in the metadata of each volume's image that selects accepts, whether the image owns the
-// directory. The deletion of an owning image may also remove the directory's history and snapshot schedule.
+// setOwnership records in the metadata of volumes' images whether they own the directory. It changes only the images
+// for which the function selects returns true. The deletion of an owning image may also remove the directory's history
+// and snapshot schedule.
 func (d directory) setOwnership(ctx context.Context, selects func(image string) bool, owns bool) error {
 	images, err := d.images(ctx)
 	for _, image := range images {

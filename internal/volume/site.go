@@ -96,7 +96,7 @@ func (d directory) describe(ctx context.Context, image api.Image) (found, error)
 	return v, nil
 }
 
-// find returns the volume whose image has a name.
+// find returns the volume whose image has the given name.
 func (d directory) find(ctx context.Context, name string) (found, error) {
 	image, err := api.ImageInfo.Call(ctx, d, api.ImageRequest{Image: name})
 	if err == nil && image.Image != name { // the site has read name as the UUID of another image
@@ -153,6 +153,7 @@ func (d directory) requireComplete(ctx context.Context) error {
 		return nil
 	}
 	status, err := d.status(ctx)
+	// A complete second copy at its primary's site is Unpromotable too, so the state must also be checked.
 	if err == nil && status.Unpromotable && status.State != overview.Replaying {
 		err = fault.New(fault.NotReady, "the replica of %s is not complete yet: see `tidemark mirror status`", d.name)
 	}
@@ -231,6 +232,7 @@ func (s *Site) Capacity(ctx context.Context) (uint64, error) {
 	}
 	hosts := slices.DeleteFunc(site.Instances, func(i api.Instance) bool { return i.Service != events.ServiceJournal })
 	var free []uint64
+	// True leaves the healthy directories out of the reports. Only the disks matter here.
 	for _, disk := range overview.FetchReports(ctx, s.nc, hosts, true).Disks {
 		free = append(free, disk.FreeBytes-min(disk.FreeBytes, disk.ReserveBytes))
 	}

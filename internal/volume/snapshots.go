@@ -56,7 +56,8 @@ func (s foundSnapshot) fileSystem(ctx context.Context) (string, error) {
 	}
 	head, err := s.of.dir.read(ctx, api.ContentName{Image: handle(s.of.image), Snapshot: s.uuid}, headBytes)
 	if err != nil {
-		return "", fault.Ignore(fault.Denied, err) // release 0.3.0 does not let a driver read: the first mount finds out
+		// Release 0.3.0 does not let a driver read. The type then stays unknown until the first mount.
+		return "", fault.Ignore(fault.Denied, err)
 	}
 	return recognise(head, s.Size).fileSystem, nil
 }
@@ -211,7 +212,9 @@ func (s *Site) CreateSnapshot(ctx context.Context, id ID, name string) (Snapshot
 			snapshot, err = v.dir.findSnapshot(ctx, v.image.Image, name)
 		}
 	}
-	if err == nil && snapshot.of.image.ID != v.image.ID { // it is a deleted volume's, and a caller may hold its id
+	// The snapshot may belong to a deleted volume of the same name. A new snapshot would take over its id, which a caller
+	// may still hold.
+	if err == nil && snapshot.of.image.ID != v.image.ID {
 		return Snapshot{}, fault.New(fault.Exists, "another volume of the same name has the snapshot %s: choose another name",
 			snapshot.fullName())
 	}

@@ -53,7 +53,7 @@ type Authority struct {
 // share. known are existing certificates, in PEM. The authority reuses the first of them that is for the derived key
 // and has not expired. If none qualifies, NewAuthority makes a new self-signed certificate.
 func NewAuthority(secret []byte, now time.Time, known ...string) (*Authority, error) {
-	// Nodes of all versions must agree on these words, and on the subject below.
+	// Nodes of all releases must derive the same authority. So never change these two strings, or the subject below.
 	seed, err := hkdf.Key(sha256.New, secret, []byte("tidemark site"), "certificate authority", ed25519.SeedSize)
 	if err != nil {
 		return nil, fmt.Errorf("derive the key of the site's authority: %w", err)
@@ -206,7 +206,8 @@ func (c *Certificate) issue(by *issuer, now time.Time) error {
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
 	if end := by.authority.certificate.NotAfter; end.Before(template.NotAfter) {
-		template.NotAfter = end // so that the authority's expiry is announced like any other
+		// The leaf ends with its authority, so the warning about an expiring certificate covers the authority too.
+		template.NotAfter = end
 	}
 	for _, host := range by.hosts {
 		if ip, err := netip.ParseAddr(host); err == nil {

@@ -163,7 +163,7 @@ func notifier() Grant {
 	return Grant{
 		Publish: slices.Concat(
 			each(readSubjects, siteStreams()...),
-			// It sends the requests of a monitor, but opens no repository.
+			// The notifier may send every request of the role Monitor, except the one that opens a backup repository.
 			slices.DeleteFunc(requestsOf(api.Monitor), func(s string) bool { return s == api.RepoList.Subject() }),
 			[]string{
 				events.InstancesSubject, events.AckSubject, events.LifecyclesSubject, events.DeliveriesSubject,

@@ -112,7 +112,7 @@ func (k *Key) Pairing(peer string) (*Key, error) {
 	if err != nil {
 		return nil, fmt.Errorf("derive a pairing key: %w", err)
 	}
-	// Peers store the public half, so these words must never change.
+	// The two strings must never change. They determine the key, and peers have stored its public half.
 	seed, err := hkdf.Key(sha256.New, secret, []byte("tidemark site"), "pairing key for "+peer, ed25519.SeedSize)
 	if err != nil {
 		return nil, fmt.Errorf("derive a pairing key: %w", err)

@@ -172,9 +172,9 @@ func withLogs(p location) bool   { return p.log }
 func withImages(p location) bool { return p.images }
 
 // check returns a [*FullError] if a disk has too little free space for writes of the class u. It considers only the
-// disks for which at returns true. The bytes in flight, which are admitted but not written yet, count as used, and so
-// do the more further bytes that the caller plans to write. If the disks could not be measured, check returns that
-// error. A nil d has unlimited space.
+// disks that the function at selects. The bytes in flight, which are admitted but not written yet, count as used. So
+// does the parameter more, the number of bytes that the caller plans to write. If the disks could not be measured,
+// check returns that error. A nil d has unlimited space.
 func (d *Disks) check(u Use, at func(location) bool, more uint64) error {
 	if d == nil {
 		return nil

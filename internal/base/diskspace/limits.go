@@ -22,9 +22,9 @@ const (
 // complete earlier writes may use a part of the reserve.
 func (u Use) freeMin(reserve uint64) uint64 {
 	switch u {
-	case History: // more than a fast writer consumes between two trims
+	case History: // history gives way early, because a fast writer uses up space between two trims
 		return 3 * reserve
-	case Background: // writers have half a reserve left while the work frees its space again
+	case Background: // when a job is refused, ordinary writes can still use half a reserve while it frees its space
 		return reserve + reserve/2
 	case DataAfterRefusal:
 		return reserve + reserve/8
@@ -137,8 +137,8 @@ func (l Limit) admits(u Use, since load) bool {
 		return l.store(since).Admits(u)
 	case FileSize:
 		// Free is the process's file size limit, and Total the size that the files need. If the limit is at least
-		// FileSizeMin, the journals fit and only an image's file is too large. The two most important classes may
-		// then still write, so that a directory can open.
+		// FileSizeMin, the journals fit and only an image's file is too large. The classes [Admitted] and [Recovery]
+		// may then still write, so that a directory can open.
 		return l.Free >= l.Total || (u >= Admitted && l.Free >= FileSizeMin)
 	}
 	return true

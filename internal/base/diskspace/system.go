@@ -72,6 +72,7 @@ func (f *folderLimits) measure() ([]Limit, error) {
 	if f.quotas {
 		limits = append(limits, quotasOf(folder)...)
 	}
+	// For the unit FileSize, Free is the process's limit, and Total is the size that the files need.
 	if size := fileSizeLimit(); size != noLimit {
 		limits = append(limits, Limit{Unit: FileSize, Free: size, Total: max(FileSizeMin, f.largestFile(size))})
 	}

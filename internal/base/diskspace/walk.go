@@ -80,7 +80,8 @@ func unlessSkipped(err error) error {
 	return fmt.Errorf("measure files: %w", err)
 }
 
-// List returns the paths in a folder, sorted, and the bytes that the folder itself takes. It skips what [Walk] skips.
+// List returns the paths in a folder, sorted, and the bytes that the folder itself takes. Like [Walk], it skips a
+// folder that is gone or may not be read, without an error.
 func List(folder string) (paths []string, bytes uint64, err error) {
 	self, _, err := describe(folder, os.Stat)
 	if err != nil {

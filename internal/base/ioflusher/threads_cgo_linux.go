@@ -57,7 +57,8 @@ var handlerMu sync.Mutex //nolint:gochecknoglobals // a process has one handler 
 func enableInAllThreads(option int) error {
 	handlerMu.Lock()
 	defer handlerMu.Unlock()
-	signal.Notify(make(chan os.Signal, 1), enableSignal) // one of Go's threads blocks every signal that no channel awaits
+	// One of Go's threads blocks every signal that no channel awaits. This unused channel lets the signal reach it too.
+	signal.Notify(make(chan os.Signal, 1), enableSignal)
 	result, err := C.enable_on_signal(C.int(enableSignal), C.int(option))
 	if result == 0 {
 		err = signalAllThreads()

@@ -49,9 +49,9 @@ func (s *Share) Overdraw(turn *Turn) {
 func (s *Share) MayOverdraw() bool { return s.overdraft.lasts() }
 
 // Set records how many bytes one directory holds of the shared pool of memory. One directory at a time may have an
-// overdraft, the permission to exceed the pool's limit for a while. Set gives the overdraft up once the pool is within
-// its limit, or the directory holds no more than shareMin, which is always allowed. Otherwise any change of the bytes
-// restarts the overdraft's timeout.
+// overdraft, the permission to exceed the pool's limit for a while. Set gives the overdraft up if the pool is within
+// its limit. It also does so if the directory holds at most shareMin bytes, because that much needs no overdraft.
+// Otherwise any change of the bytes restarts the overdraft's timeout.
 func (s *Share) Set(used int) {
 	if s == nil {
 		return

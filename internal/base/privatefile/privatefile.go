@@ -37,7 +37,8 @@ func (d *Draft) commit(text string, name func(temp, path string) error) error {
 		return err
 	}
 	nameErr := name(d.temp.Name(), d.path)
-	// Sync the name even if another process has just created the file, because the caller goes on with that file.
+	// Sync the folder even after nameErr. Another process may just have created the file, and the caller then uses that
+	// file, so its name must be durable too.
 	if err := syncName(d.path, d.fsync); err != nil {
 		return err
 	}

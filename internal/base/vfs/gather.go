@@ -53,7 +53,9 @@ func readQueued(pool *queuePool, reads []Read) {
 		if !ok {
 			continue
 		}
-		q.pieces = append(q.pieces, r.Data) // the kernel needs memory that is not on a stack, which may move
+		// Storing r.Data in the queue forces it onto the heap. The kernel gets its bare address, which would become
+		// invalid if it were on a stack that Go then moved.
+		q.pieces = append(q.pieces, r.Data)
 		q.requests[count] = iocb{
 			data:    uint64(i),
 			flags:   unix.RWF_NOWAIT,

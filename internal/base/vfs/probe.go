@@ -79,7 +79,8 @@ func Probe(name string) (t Traits, err error) {
 		return t, err
 	}
 	remove := func() error { return errors.Join(os.RemoveAll(name), os.RemoveAll(link)) }
-	if err := remove(); err != nil { // left by a kill
+	// A process that was killed during a probe may have left the files.
+	if err := remove(); err != nil {
 		return t, err
 	}
 	plain, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, fileMode)

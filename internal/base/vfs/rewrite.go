@@ -238,10 +238,10 @@ func (m *mirror) ZeroRange(off, length int64) error {
 	return m.both(func(f File) error { return f.ZeroRange(off, length) })
 }
 
-// RewriteIdle restores an open file that was deleted or replaced on the disk, and that nothing changes during the call.
-// It durably copies the content from the open descriptor from to a new file called name. vacate is called just before
-// the new file takes the name, so that the caller can save any other file that has the name. The caller must open the
-// new file itself.
+// RewriteIdle restores an open file that was deleted or replaced on the disk. The file must not be changed during the
+// call. The parameter from is its open descriptor, whose content is durably copied to a new file called name. vacate is
+// called just before the new file takes the name, so that the caller can save any other file that has the name. The
+// caller must open the new file itself.
 func RewriteIdle(fsys FS, name string, from *os.File, vacate func() error) error {
 	temporary := name + rewriteSuffix
 	buffer := make([]byte, rewriteChunk)
@@ -274,7 +274,8 @@ func RewriteIdle(fsys FS, name string, from *os.File, vacate func() error) error
 // Device identifies a mounted file system.
 type Device uint64
 
-// DeviceOf returns the file system that has a folder, or that would get it if it were created.
+// DeviceOf returns the file system on which a folder is. For a folder that does not exist, it returns that of the
+// nearest existing ancestor.
 func DeviceOf(dir string) (Device, error) {
 	info, err := os.Stat(dir)
 	switch {

@@ -93,10 +93,11 @@ const (
 	leaveTimeout      = 2 * time.Second
 )
 
-// Run runs the agent of one service of a node, until ctx ends. node names its first incarnation. It returns an error if
-// it could not start, or if INSTANCES has a gap. When it returns, no call of the Host is running, and the notifier has
-// been sent a leave. A service that has left is fenced, so a service whose directories close when ctx ends must
-// implement [Closing].
+// Run runs the agent of one service of a node, until ctx ends. node.Incarnation is the ID of the service's first
+// registration at the site. Run returns an error if it could not start, or if the stream INSTANCES has a gap.
+//
+// When Run returns, no call of the Host is running, and the notifier has been told that the service is leaving. The
+// service is then fenced. So if its directories close when ctx ends, it must implement [Closing], to finish first.
 //
 //	          ┌ registration: this incarnation's state in INSTANCES
 //	Run ──────┤ heartbeat: each second, at a roll call, once when leaving
@@ -199,7 +200,8 @@ func (a *agent) runIncarnation(ctx context.Context, renewer *lease.Renewer, log 
 		endLease()
 	}
 
-	// A roll call must not be answered after the leave.
+	// Stop answering roll calls now, so that no ordinary heartbeat follows the last one, which says that the service is
+	// leaving.
 	_ = rollCall.Unsubscribe()
 	_ = control.Unsubscribe()
 	cancel()
@@ -208,10 +210,12 @@ func (a *agent) runIncarnation(ctx context.Context, renewer *lease.Renewer, log 
 		return requests.acquiredDirectories(), nil
 	}
 	a.awaitClosed(heartbeat)
-	endLease() // before the last heartbeat, which notifiers trust
+	// The lease must end before the last heartbeat, because notifiers take that heartbeat as proof of a clean stop.
+	endLease()
 	renewer.GiveBack(ctx)
 	heartbeat(true)
-	_ = a.bus.Conn().FlushTimeout(leaveTimeout) // missing heartbeats have the same effect, later
+	// If the last heartbeat is lost, the site notices later that the heartbeats have stopped.
+	_ = a.bus.Conn().FlushTimeout(leaveTimeout)
 	return nil, nil
 }
 

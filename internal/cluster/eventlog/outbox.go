@@ -126,7 +126,7 @@ func (o *Outbox) Start(ctx context.Context) (stop func()) {
 func (o *Outbox) run(ctx context.Context, ending <-chan struct{}) {
 	for {
 		for q, ok := o.next(); ok; q, ok = o.next() {
-			if q.event.What != "" {
+			if q.event.What != "" { // an empty event comes from Flush, and is not stored
 				if err := o.store(ctx, q); err != nil {
 					o.drop(q, err)
 					continue
@@ -168,7 +168,7 @@ func (o *Outbox) store(ctx context.Context, q queued) error {
 			return nil
 		case ctx.Err() != nil:
 			return errors.Join(context.Cause(ctx), err)
-		case errors.Is(err, bus.ErrOvertaken):
+		case errors.Is(err, bus.ErrOvertaken): // the subject got another event meanwhile, so check again at once
 			continue
 		}
 		o.log.Debug("retrying a lifecycle event", "what", string(q.event.What), "error", err)
@@ -176,8 +176,9 @@ func (o *Outbox) store(ctx context.Context, q queued) error {
 	}
 }
 
-// tryStore makes one attempt to store an event. It returns nil without storing if the event is already there, repeats
-// the state of its condition or a recent failure, or no longer applies.
+// tryStore makes one attempt to store an event. It returns nil without storing if the event is already there, or no
+// longer applies. It does the same if the event begins or ends a condition that the stream already shows as begun or
+// ended, or if it repeats a recent failure.
 func (o *Outbox) tryStore(ctx context.Context, q queued) error {
 	event := q.event
 	same, err := newestStored(ctx, o.bus, event)
@@ -185,7 +186,7 @@ func (o *Outbox) tryStore(ctx context.Context, q queued) error {
 		return err
 	}
 	if same.event.At == event.At && same.event.Node == event.Node && same.sequence > 0 {
-		return nil // its acknowledgement was lost
+		return nil // an earlier attempt has stored the event, but its acknowledgement was lost
 	}
 	if q.once && same.event.At >= event.At {
 		return nil
@@ -262,7 +263,8 @@ func newestStored(ctx context.Context, b *bus.Bus, event events.LifecycleNoted) 
 	return n, nil
 }
 
-// Ongoing reports whether LIFECYCLE shows that the condition which event begins is still in effect.
+// Ongoing reports whether a condition is still in effect, according to the stream LIFECYCLE. event is the event that
+// begins the condition. It is in effect if that event was stored after the last event that ends it.
 func Ongoing(ctx context.Context, b *bus.Bus, event events.LifecycleNoted) (bool, error) {
 	begun, err := newestStored(ctx, b, event)
 	if err != nil || begun.sequence == 0 {

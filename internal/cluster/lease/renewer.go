@@ -114,7 +114,8 @@ func (r *Renewer) Keep(ctx context.Context, heartbeat func() (sent bool)) (stop 
 	if r == nil {
 		return func() {}
 	}
-	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // the lease is needed while directories close
+	// The renewals outlast ctx, because the service still needs its lease while it closes its directories.
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var running sync.WaitGroup
 	running.Go(func() { r.renewLoop(ctx, heartbeat) })
 	return func() {
@@ -133,7 +134,7 @@ func (r *Renewer) renewLoop(ctx context.Context, heartbeat func() (sent bool)) {
 	pace := newPacer(r.cfg.Bus.Conn())
 	defer pace.stop()
 	pace.await(ctx, time.Now())
-	lapsed := false // as last logged
+	lapsed := false // whether the last log message said that the lease has lapsed
 	for ctx.Err() == nil {
 		start := time.Now()
 		err := r.renew(ctx, r.state.Stored, func() { heartbeat() })
@@ -253,7 +254,8 @@ func (r *Renewer) GiveBack(ctx context.Context) {
 	ctx = context.WithoutCancel(ctx)
 	ended := &events.LeaseEnded{Node: r.cfg.Node, Service: r.cfg.Service, Incarnation: r.cfg.Incarnation, At: events.InstantOf(time.Now())}
 	_, err := Replace(ctx, r.cfg.Bus, r.state.Stored, ended)
-	if errors.Is(err, bus.ErrOvertaken) && r.catchUp(ctx) { // the stop interrupted a renewal
+	// A renewal that was in flight when the renewals stopped may have been stored. Retry on top of that record.
+	if errors.Is(err, bus.ErrOvertaken) && r.catchUp(ctx) {
 		_, err = Replace(ctx, r.cfg.Bus, r.state.Stored, ended)
 	}
 	if err != nil {

@@ -62,6 +62,7 @@ func readHome(dir string) (storedHome, error) {
 	}
 	var h storedHome
 	err = json.Unmarshal(text, &h)
+	// stored recomputes the checksum. Earlier releases wrote none.
 	failsChecksum := h.Checksum != 0 && h != h.stored()
 	if err != nil || h.Site == "" || failsChecksum {
 		return storedHome{}, fault.New(fault.Corrupt,
@@ -92,7 +93,8 @@ func Remember(dir string, s Site, copies bool) error {
 		return err
 	}
 	err = privatefile.Replace(filepath.Join(dir, homeFile), string(text)+"\n")
-	onlyAddsChecksum := h.Home == known.Home // then a failed write, as on a full disk, is no error
+	// If the write only adds the checksum that an earlier release left out, a failure, as on a full disk, is no error.
+	onlyAddsChecksum := h.Home == known.Home
 	if err != nil && !onlyAddsChecksum {
 		return fmt.Errorf("note which site the data folder belongs to: %w", err)
 	}

@@ -41,7 +41,8 @@ func Examine(dir string) (Evidence, error) {
 	folder := filepath.Join(dir, copiesFolder)
 	marker := filepath.Join(folder, copiesMarker)
 	_, err = os.Lstat(marker)
-	if errors.Is(err, fs.ErrNotExist) && e.Copies > 0 { // only the operator knows that the copies are not old ones below a mount point
+	// Copies without the marker may be old ones that the volume hides while it is mounted. Only the operator can tell.
+	if errors.Is(err, fs.ErrNotExist) && e.Copies > 0 {
 		return e, fault.New(fault.NotReady, "%s has copies, but not the marker %s. If only that file was lost, run `%s`. Otherwise mount or restore the copies of %s, or if they are gone for good, remove %s",
 			folder, copiesMarker, hints.Words("touch", marker), e.site(), filepath.Join(dir, homeFile))
 	}

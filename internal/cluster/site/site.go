@@ -132,8 +132,8 @@ func Current(ctx context.Context, b *bus.Bus) (Site, error) {
 		return Site{}, err
 	}
 
-	// The whole stream is read if its last identity is invalid. It is also read in a cluster, where "not found" may come
-	// from a lagging replica, and a second site would be created.
+	// The whole stream is read if its last identity is invalid. It is also read after "not found" in a cluster. That
+	// answer may come from a lagging replica of the stream, and a caller that believed it would create a second site.
 	known := false
 	err = b.ReadFacts(ctx, events.StreamPools, func(seq uint64, fact events.Fact) {
 		for _, fact := range events.Expand(seq, fact) {

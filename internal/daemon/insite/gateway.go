@@ -75,7 +75,8 @@ func (g *Gateway) Run(ctx context.Context) error {
 			return err
 		}
 
-		// The delay also lets a killed site's lock on the folder end, which may outlast its connection.
+		// Give the site time to return before the gateway serves by itself. The delay also covers a killed site's lock on
+		// the gateway's data folder, which may outlast the site's connection.
 		delay = g.ReturnDelay
 		if g.apart.Load() != nil {
 			delay = 0
@@ -201,7 +202,8 @@ func (g *Gateway) serveAt(ctx context.Context, site *net.UnixConn) error {
 	defer stopClosing()
 	stopInterrupting := interruptReads(ctx, site, g.StopTimeout)
 	defer stopInterrupting()
-	// The gateway cannot take its folder from a process that may wake up, so it only tells the operator.
+	// If the site's process hangs, the gateway only tells the operator. It cannot serve by itself then, because that
+	// process still has the gateway's data folder open, and may wake up.
 	silence := time.AfterFunc(g.SilenceTimeout, func() {
 		g.Log.Error("the site's process hangs, and all clients with it: kill that process, and the gateway serves by itself")
 		g.Status("in the site's process, which hangs: kill it")

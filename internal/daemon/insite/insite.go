@@ -61,7 +61,8 @@ type message struct {
 
 // thisProgram identifies the running program file, and the folder at which relative paths in settings begin.
 func thisProgram() (string, error) {
-	file, err := os.Stat("/proc/self/exe") // it stays the same file when an upgrade replaces its name
+	// This link leads to the running program even after an upgrade has put another file at its path.
+	file, err := os.Stat("/proc/self/exe")
 	if err != nil {
 		return "", err
 	}

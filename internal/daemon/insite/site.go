@@ -60,7 +60,8 @@ func (s Site) stay(ctx context.Context) error {
 	defer conn.Close()
 	stopInterrupting := interruptReads(ctx, conn, 0)
 	defer stopInterrupting()
-	send := func(m message) error { // a frozen gateway reads nothing
+	// Each write has a deadline, because it could otherwise block forever on a gateway that is frozen.
+	send := func(m message) error {
 		return errors.Join(conn.SetWriteDeadline(time.Now().Add(helloTimeout)), json.NewEncoder(conn).Encode(m))
 	}
 	var m message
@@ -87,7 +88,7 @@ func (s Site) stay(ctx context.Context) error {
 	}()
 	go func() {
 		for wait.Sleep(serving, heartbeatInterval) {
-			_ = send(message{}) // the read notices a broken connection
+			_ = send(message{}) // a heartbeat; if the connection is broken, the goroutine above notices
 		}
 	}()
 	stay := Stay{

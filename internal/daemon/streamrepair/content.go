@@ -68,6 +68,7 @@ func (c *contentCheck) has(intent events.Event) bool {
 		return c.folder != "" && store.HasParcel(vfs.OS(), c.folder, e)
 	case events.ImageRestored:
 		// A restore point after the checkpoint will exist, because replaying the journal creates it.
+		// An image that is restored without a base layer (Layer 0) needs no content.
 		return e.Layer == 0 || e.Point > c.checkpoint || c.points[e.Point]
 	}
 	return true

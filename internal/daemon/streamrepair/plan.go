@@ -311,6 +311,8 @@ func (s *survey) directoryFacts(p *Plan, site string, now events.Instant) []even
 		case d == nil:
 			facts = append(facts, &events.DirectoryTracked{Directory: id, Pool: pool, Path: path, History: e.history, At: now})
 		case d.role != role && e.tag != nil:
+			// The stream's role differs from that of the last tag. The fact of a refused role change serves to correct it,
+			// because it sets the directory's role without starting a promotion or demotion.
 			facts = append(facts, &events.RoleChangeRefused{
 				Directory: id, Pool: pool, Role: role, Operation: placeholder, At: now,
 				Code: string(fault.Corrupt), Message: "the role is that of the last tag: what was asked for is lost",

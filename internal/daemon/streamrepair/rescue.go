@@ -66,7 +66,9 @@ func (r *Rescue) repairDraft(ctx context.Context, data string) error {
 	for _, lost := range plan.Lost {
 		r.Warnings = append(r.Warnings, "lost: "+lost)
 	}
-	plan.moveAway = nil // the copies stay until the operator has agreed
+	// The rescue is only being planned, and the operator has not confirmed it yet. So no copy's folder may be moved
+	// now.
+	plan.moveAway = nil
 	return plan.Execute(ctx, r.store.Draft)
 }
 
@@ -136,6 +138,7 @@ func inspect(ctx context.Context, b *bus.Bus, d *directory, folder string) (loca
 	if err := local.scanJournal(ctx, b, d); err != nil {
 		return local, err
 	}
+	// After a first sync, a copy is consistent only from the position Reach on. For any other copy, Reach is zero.
 	if local.end.Position >= local.copy.Reach {
 		return local, nil
 	}

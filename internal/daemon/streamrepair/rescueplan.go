@@ -313,6 +313,7 @@ func (r *RescuedDirectory) addNote(format string, args ...any) {
 func (c *cluster) takeOverFacts(d *directory, e *evidence, r RescuedDirectory, at events.Instant) []events.Fact {
 	id, pool := d.id, d.name.Pool
 	facts := []events.Fact{&events.DirectoryRescued{Directory: id, Pool: pool, Above: r.above, Reset: r.Source == FromCheckpoint, At: at}}
+	// No role change was requested. The refusal is used only because this fact sets the directory's role.
 	if r.Role != d.role {
 		facts = append(facts, &events.RoleChangeRefused{
 			Directory: id, Pool: pool, Role: r.Role, Operation: placeholder, At: at,

@@ -62,7 +62,8 @@ func scan(ctx context.Context, b *bus.Bus, s events.Stream, keep func(bus.Messag
 		keep(m)
 		return nil
 	})
-	// The server forgets messages that it finds damaged at its start, and then counts only the others.
+	// The server forgets messages that it finds damaged at its start, so reading the stream reports no damage for them.
+	// They show only as missing sequences.
 	hasHoles := slices.Contains(events.CompactedStreams(), s.Name) && rem.missingCount() > 0
 	rem.damaged = rem.damaged || unusable || hasHoles
 	return rem, err

@@ -114,7 +114,7 @@ func (s *survey) restoreEnds() {
 	}
 	for name, rem := range s.streams {
 		if rem.last < referenced[name] {
-			if rem.last < rem.first {
+			if rem.last < rem.first { // the stream is empty, and must still count as empty with its new end
 				rem.first = referenced[name] + 1
 			}
 			rem.last = referenced[name]
@@ -144,7 +144,7 @@ func (s *survey) scanStreams() {
 				s.evidenceFor(f.Directory).clonedFrom = cmp.Or(f.ClonedFrom, s.evidenceFor(f.Directory).clonedFrom)
 			case *events.AcquireAcknowledged:
 				noteEpoch(f.Assignment)
-				if f.Code == "" && !f.Copy {
+				if f.Code == "" && !f.Copy { // it succeeded, and was for the owner's seat, not a standby's
 					s.evidenceFor(f.Directory).node = f.Node
 				}
 			case *events.AssignmentsRestated:
@@ -161,7 +161,9 @@ func (s *survey) scanStreams() {
 			case *events.PositionCommitted:
 				noteEpoch(events.Assignment{Directory: f.Directory, Epoch: f.Epoch})
 			case *events.LifecycleNoted:
-				if f.At >= s.streams[events.StreamDirectories].snapshotAt { // the snapshot has the directory, unless it was removed
+				// Ignore a note that is older than the snapshot of DIRECTORIES. Either the snapshot names that directory too,
+				// or the directory was removed.
+				if f.At >= s.streams[events.StreamDirectories].snapshotAt {
 					noteName(f.Directory, f.Pool, f.Path)
 				}
 			}
@@ -204,7 +206,9 @@ func (s *survey) scanCopies(data string) error {
 			return err
 		}
 		e := s.evidenceFor(id)
-		if events.FirstPath(e.name.Path, id) == e.name.Path { // a copy does not record that it was renamed
+		// A replica that has ended may have been renamed, which its copy does not record. So take the name from the copy
+		// only if the name from the streams has no suffix from such a rename.
+		if events.FirstPath(e.name.Path, id) == e.name.Path {
 			e.name = identity.Name
 		}
 		e.owned = identity.History == string(id)
@@ -256,7 +260,8 @@ func (s *survey) scanJournals(ctx context.Context, b *bus.Bus) error {
 		if err := rebuilt.scanJournal(ctx, b, &directory{id: c.id, name: s.evidenceFor(c.id).name}); err != nil {
 			return err
 		}
-		c.whole = rebuilt.end.Position > 0 && !rebuilt.lacksContent // a reset of the journal gets past any later damage
+		// The journal's start must be readable. Damage further on is no obstacle: a reset of the journal gets past it.
+		c.whole = rebuilt.end.Position > 0 && !rebuilt.lacksContent
 	}
 	return nil
 }
@@ -268,9 +273,9 @@ func ignoreMissing(err error) error {
 	return err
 }
 
-// identity returns the site's UUID, name and number. Both the stream POOLS and the data folder record them. The last
-// readable record in POOLS is used, unless the data folder's record is not among the readable ones; then the data
-// folder's is used. The result is zero if neither has a record.
+// identity returns the site's UUID, name and number. Both the stream POOLS and the data folder record them. If the data
+// folder has a record that is not among the readable ones in POOLS, the data folder's record is used. Otherwise the
+// site's last readable record in POOLS is used. The result is zero if neither has a record.
 func (s *survey) identity() site.Site {
 	home := site.Site{UUID: s.home.Site, Name: s.home.Name, Number: s.home.Number}
 	var last site.Site

@@ -96,6 +96,7 @@ func (s *syncer) run(ctx context.Context, caughtUp *sync.WaitGroup) error {
 	for {
 		began := time.Now()
 		delay := s.update()
+		// Pause, so that a burst of changes leads to few updates. The slower an update is, the longer the pause.
 		cooldown := max(cooldownMin, cooldownFactor*time.Since(began))
 		wait.Sleep(ctx, min(cooldown, cooldownMax))
 		timer := time.NewTimer(delay)

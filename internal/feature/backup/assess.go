@@ -92,7 +92,8 @@ func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.T
 		out.Error = s.verified.trouble(p, now)
 	}
 	if out.Error != "" && out.Diagnosis == nil {
-		out.Diagnosis = new(hints.Diagnosis) // without one, it would pass for the text of an earlier release
+		// A nil diagnosis marks the error of an earlier release, and the reader would then derive one from the text.
+		out.Diagnosis = new(hints.Diagnosis)
 	}
 	return out
 }
@@ -106,7 +107,9 @@ func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.T
 func (l listing) tooOld(p Plan, newest good, noneSince events.Instant, now time.Time) bool {
 	from := newest.Time.Time()
 	least := lateTimeout
-	if p.BackupOnly { // the age of its snapshots is up to the primary, and to the replica's delay
+	// Such a schedule backs up snapshots that it does not take. Their age depends on the primary and on the replica's
+	// delay, so count from when the backup was due, and not from the time of its snapshot.
+	if p.BackupOnly {
 		from = newest.Due.Time()
 		least = staleTimeout
 	}
@@ -126,7 +129,8 @@ func (s *series) trouble(now time.Time) (overdue bool, why error) {
 	switch {
 	case errors.Is(s.failure, job.ErrCancelled):
 		return true, errors.New("its job was cancelled")
-	case s.failure != nil && !errors.Is(s.failure, errUnknownRepository): // the caller has found it, so it was added since
+	// A failure for an unknown repository is out of date: describePlan assesses a series only if its repository is known.
+	case s.failure != nil && !errors.Is(s.failure, errUnknownRepository):
 		return s.overdue, upToDate(s.failure)
 	case !s.late.IsZero() && now.After(s.late):
 		return true, hints.Errorf("it is paused, is too slow, or waits for other backups: `%s`", hints.Here("job", "list"))

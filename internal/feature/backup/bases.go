@@ -157,8 +157,9 @@ func (s *shipper) startBase(ctx context.Context, now time.Time) {
 		return
 	}
 
-	// The new base reuses no chunks of the previous one if those may have wrong bytes: after a repair, or if they were read
-	// from another copy. Another copy's base is reused only while no changes can be uploaded. Its Source is then inherited.
+	// The new base normally reuses the chunks of the previous one. It does not if they may have wrong bytes: after a
+	// repair, or if they were read from another copy. But without a branch, no changes can be uploaded until the base is
+	// done. Another copy's chunks are then reused all the same, and the new base records that copy as its Source.
 	to, previous := s.to, s.previous
 	if s.repairedSince(previous) || (s.branch != nil && previous.Continuous.Source != s.source()) {
 		previous = repo.Backup{}
@@ -192,7 +193,7 @@ func (s *shipper) storeBase(ctx context.Context, b *branch, previous repo.Backup
 	if err != nil {
 		return repo.Backup{}, err
 	}
-	defer cut.Close(true)
+	defer cut.Close(true) // true drops the cut's changes from the tracker; after a failure, the caller stops that anyway
 
 	head := s.headOf(cut)
 	head.ID = repo.NewID(head.Directory, b.current)
@@ -227,7 +228,8 @@ func (s *shipper) finishBase(ctx context.Context, made outcome[*branch]) bool {
 	if errors.Is(made.err, errRestoring) {
 		return false
 	}
-	// An operation that spoils a single cut needs no operator, so such a failure is reported only if it is not the first.
+	// ErrCutSpoiled means that an image was shrunk, replaced or removed while the base was read. The next attempt
+	// normally succeeds, so that error is reported only if the previous attempt has failed too.
 	if s.baseFailures > 0 || !errors.Is(made.err, store.ErrCutSpoiled) {
 		s.report(ctx, &s.progress.basing, made.err)
 	}
@@ -239,11 +241,11 @@ func (s *shipper) finishBase(ctx context.Context, made outcome[*branch]) bool {
 	case b.to != s.to: // the repository's file has changed meanwhile
 		b.tracker.Stop()
 		return false
-	case s.branch == nil: // a running branch would have a newer moment than this base
+	case s.branch == nil: // no changes were uploaded meanwhile, so this base is the newest moment for the status
 		s.reached(b, b.tip.Position)
 	default:
-		// The old base may have a later moment than the new base. Then force an upload, so that the new base has the
-		// latest.
+		// Changes were still appended to the old base while the new one was made, so the old base may have the latest
+		// moment. inDoubt then forces an upload, which gives the new base the latest moment.
 		b.inDoubt = s.branch.inDoubt || s.branch.tip.Position > b.tip.Position
 	}
 	s.follow(b)

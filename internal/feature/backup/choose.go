@@ -27,7 +27,8 @@ func (r *Repository) choose(ctx context.Context, request api.BackupChooseRequest
 	if err != nil {
 		return out, err
 	}
-	_ = opened.ReadFindings(ctx) // as in List
+	// If this fails, the damage that is already known still counts. A restore must not depend on newer findings.
+	_ = opened.ReadFindings(ctx)
 	all, err := opened.ListWithLost(ctx, "")
 	if err != nil {
 		return out, err
@@ -93,7 +94,8 @@ func (s *selection) skips(l repo.Listed) bool {
 	return s.SkipDamaged && (l.State == repo.Unreadable || s.damageOf(l.Backup) != "")
 }
 
-// decide chooses the latest backup of each directory of the scope, and notes what is left out and what to warn of.
+// decide puts the latest usable backup of each directory in the scope into s.chosen. It also records the directories
+// that are left out, and the warnings for the user.
 func (s *selection) decide() error {
 	q := choice.Query{Until: s.Until, From: s.From}
 	directories := choice.Directories(s.all)

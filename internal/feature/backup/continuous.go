@@ -164,6 +164,7 @@ func (p progress) assess(interval time.Duration, end events.Position, lost func(
 		slow = errRestoring
 	}
 	repositoryGone := fault.CodeOf(p.shipping) == fault.NotFound // then even the moment of an idle directory is lost
+	// The time before the shipper began does not count toward lateness.
 	tooOld := min(age, now.Sub(p.began)) > 2*interval+uploadTimeout
 	out.Late = tooOld || repositoryGone
 	switch {

@@ -65,6 +65,8 @@ func (r *Runner) create(request api.BackupRequest, scheduled repo.Scheduled) (*t
 		ID: head.ID, Repo: request.Repo, State: string(repo.Unfinished), Directory: directory, Site: head.Site, Label: head.Label,
 		Schedule: scheduled.Name,
 	}}
+	// The backup slows down while guests are busy. It ignores the load at first, because its own snapshot looks like
+	// their work.
 	busy := func() bool { return r.cfg.Load.Busy() && time.Since(now) > yieldDelay }
 	return r.start(described, busy, func(ctx context.Context, o *opening, j *task) error {
 		if request.Snapshot != "" || o.Primary == nil {

@@ -36,6 +36,7 @@ func (s *shipper) cut(b *branch, spool *spool) (*store.Cut, error) {
 		return nil, err
 	}
 	if _, inside := restoreAround(s.opened.Store, cut.Mark.Position); inside {
+		// false means that the changes were not stored, so the next cut has them again.
 		cut.Close(false)
 		return nil, errRestoring
 	}
@@ -70,6 +71,7 @@ func (s *shipper) changesOf(cut *store.Cut) []repo.Change {
 	return lists.Map(cut.Images, func(image *store.CutImage) repo.Change {
 		content := cutContent{image: image, repairs: s.opened.Repairs}
 		read := func(ctx context.Context, p []byte, offset uint64) error {
+			// Nothing before the end of this range is read again, so the cut need not save those blocks any longer.
 			defer image.Release(offset + uint64(len(p)))
 			return content.ReadAt(ctx, p, offset)
 		}

@@ -18,7 +18,8 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// AddTo lets a service, which must not run yet, watch the repositories and serve the requests about them.
+// AddTo makes a service watch the repositories, and serve the requests about them. It must be called before the service
+// runs.
 func (all *Repositories) AddTo(s *host.Service) {
 	if all == nil {
 		return

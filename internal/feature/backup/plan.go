@@ -72,7 +72,7 @@ func (m moment) newerThan(old moment) bool {
 }
 
 // newest returns the newest snapshot that the schedule p can back up, and its position and times. A schedule that takes
-// snapshots backs up only its own, and any other schedule takes the newest snapshot of the whole directory. Both
+// snapshots backs up only its own. A backup-only schedule backs up the newest snapshot of the whole directory. Both
 // results are zero if there is no such snapshot.
 func (c Copy) newest(p Plan) (moment, store.SnapshotInfo) {
 	if p.BackupOnly {

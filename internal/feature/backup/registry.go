@@ -53,7 +53,7 @@ func (all *Repositories) Add(r *Repository) {
 	all.added.Notify()
 }
 
-// follow calls f for each repository, also for later ones until stop is called.
+// follow calls f for each present repository, and then for each repository that is added, until stop is called.
 func (all *Repositories) follow(f func(*Repository)) (stop func()) {
 	all.adding.Lock()
 	defer all.adding.Unlock()
@@ -92,7 +92,8 @@ func (all *Repositories) get(name string) *Repository {
 	return all.byName[name]
 }
 
-// problem returns what may have kept the last reload from adding a repository, or "".
+// problem returns why the last reload may have failed to add the named repository, or "". Without a problem under that
+// name, it returns the problem that concerns no particular repository.
 func (all *Repositories) problem(name string) string {
 	if all == nil {
 		return ""

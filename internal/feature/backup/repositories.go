@@ -117,7 +117,7 @@ func (e openError) Unwrap() error { return e.error }
 // holds no repository at all (gone). When a repository that was gone is back, open wakes the work that waits to retry.
 func (r *Repository) open(ctx context.Context) (*repo.Repository, error) {
 	opened, err := r.openCurrent(ctx)
-	if err != nil && ctx.Err() != nil { // that says nothing about the repository
+	if err != nil && ctx.Err() != nil { // an interrupted attempt says nothing about the repository
 		return opened, err
 	}
 	r.away.Store(err != nil)
@@ -125,7 +125,9 @@ func (r *Repository) open(ctx context.Context) (*repo.Repository, error) {
 	if err != nil {
 		return opened, openError{error: err, stillAway: &r.away}
 	}
-	if wasGone { // only then, and not after every failure: with an unreliable link, the retries would wake each other
+	// A success after any other failure wakes nothing. Otherwise, over an unreliable link, each retry that succeeds would
+	// wake the other retries.
+	if wasGone {
 		r.readable.Notify()
 	}
 	return opened, nil
@@ -148,8 +150,8 @@ func (r *Repository) openCurrent(ctx context.Context) (*repo.Repository, error) 
 		}
 	}
 
-	// Callers with the same access share one opening, which runs with the context of the first. If that caller has left,
-	// the others try again.
+	// Concurrent callers with the same settings (access) share one call of reopen, which runs with the first caller's
+	// context. If that context is cancelled, the other callers try again.
 	key := fmt.Sprintf("%p", access)
 	reopen := func() (any, error) { return r.reopen(ctx, access) }
 	for {
@@ -181,7 +183,7 @@ func (r *Repository) isOpenAs(opened *repo.Repository) bool {
 // it tries the old password, because a change of the password may not have reached the repository yet.
 func (r *Repository) reopen(ctx context.Context, access *Access) (*repo.Repository, error) {
 	opened, err := repo.Open(ctx, access.Storage, access.Password)
-	if fault.CodeOf(err) == fault.Denied && access.OldPassword != "" { // the change is yet to be made
+	if fault.CodeOf(err) == fault.Denied && access.OldPassword != "" {
 		opened, err = repo.Open(ctx, access.Storage, access.OldPassword)
 	}
 	if errors.Is(err, repo.ErrNoRepository) {
@@ -273,7 +275,9 @@ func (r *Repository) List(ctx context.Context, request api.BackupListRequest) ([
 	if err != nil {
 		return nil, err
 	}
-	_ = opened.ReadFindings(ctx) // after a failure the known findings stay, and a restore must not depend on newer ones
+	// Findings are the repository's notes about damaged backups. If they cannot be read, the list shows the damage that
+	// is already known. The error is ignored, because a restore must not depend on reading newer findings.
+	_ = opened.ReadFindings(ctx)
 	damage := r.causes()
 	if request.ID != "" {
 		b, err := get(ctx, opened, request.ID, request.Salvage)
@@ -304,7 +308,7 @@ func get(ctx context.Context, from *repo.Repository, id string, salvage bool) (r
 }
 
 // listSeries returns the complete backups that one schedule has made of a directory, in the order of their making.
-// series identifies the schedule. Backups at positions that history lacks are left out.
+// series identifies the schedule. A backup is left out if its position is not part of the given history; see ofSeries.
 func (r *Repository) listSeries(ctx context.Context, directory, series string, history lineage.History) ([]repo.Backup, error) {
 	opened, err := r.open(ctx) // before the wait for a turn, so that all callers learn at once of a repository that is gone
 	if err != nil {
@@ -322,8 +326,8 @@ func (r *Repository) listSeries(ctx context.Context, directory, series string, h
 }
 
 // ofSeries selects the complete backups that one schedule has made, in the order of their making. series identifies the
-// schedule. Backups at positions that history lacks are left out, so that the retention does not remove them: they are
-// another primary's, or have the only copy of writes that a fail-over has lost.
+// schedule. A backup is left out if its position is not part of the given history, so that the retention does not
+// remove it. Such a backup is another primary's, or has the only copy of writes that a fail-over has lost.
 func ofSeries(all []repo.Listed, series string, history lineage.History) (found []repo.Backup) {
 	for _, l := range all {
 		if l.State == repo.Complete && l.Scheduled.Series == series && !history.Lacks(l.Position) {
@@ -379,6 +383,7 @@ func (r *Repository) describe(b repo.Backup, state repo.State) *api.Backup {
 func (r *Repository) describeWithImages(l repo.Listed, damage map[string]string) api.Backup {
 	b := r.describe(l.Backup, l.State)
 	b.Damage = damage[l.ID]
+	// Only the segments of a continuous backup show that this backup has existed. Its Gap says so, and is shown as damage.
 	if l.IsLostBase() {
 		b.Damage = l.Gap
 		b.Gap = ""

@@ -47,6 +47,7 @@ func (r *Runner) restore(ctx context.Context, request api.BackupRestoreRequest, 
 		if err != nil {
 			return j.repository.explain(err)
 		}
+		// A moment of a continuous backup needs its base, so schedules must not remove that either.
 		defer j.repository.pin(b.Continuous.Base)()
 		found := j.repository.describe(b, repo.Complete)
 		found.Resumable = resumable
@@ -62,6 +63,7 @@ func (r *Runner) restore(ctx context.Context, request api.BackupRestoreRequest, 
 		close(j.begun)
 
 		if resumable {
+			// Only a few resumable restores run at a time, because they share the bandwidth.
 			if err := j.repository.resuming.Acquire(ctx, 1); err != nil {
 				return err
 			}
@@ -158,7 +160,8 @@ func (r *restoration) plan(ctx context.Context, b repo.Backup, only string) erro
 	// A whole restore needs a directory without other images. The restore of one image needs only that image's names.
 	isFinal := func(name string) bool { return finalNames[name] }
 	for _, present := range r.store.Images() {
-		// The draft of an earlier attempt is replaced. With more names it would outlast its removal.
+		// The draft of an earlier attempt is no obstacle, because it will be removed. That does not hold for a draft with
+		// further names: removing its temporary name would not delete it.
 		if slices.Contains(r.obsolete, present.Name) && len(present.Names) == 1 {
 			continue
 		}
@@ -173,12 +176,14 @@ func (r *restoration) plan(ctx context.Context, b repo.Backup, only string) erro
 // describe returns how to make an image of the backup.
 func (r *restoration) describe(image repo.Image) fill.Image {
 	ofLaterRelease := func(feature string) bool { return !slices.Contains(events.Features(), feature) }
-	var counted uint64 // by an attempt that has failed
+	// counted is the progress that the previous call of Write has added to the meter.
+	var counted uint64
 	return fill.Image{
 		Names: image.Names, Size: image.Size, ObjectSize: image.ObjectSize, Metadata: image.Metadata,
-		Features:   slices.DeleteFunc(slices.Clone(image.Features), ofLaterRelease),
-		Temporary:  func(string) string { return temporaryName(r.id, image) },
-		Repeatable: !r.salvage, // which would list its losses twice
+		Features:  slices.DeleteFunc(slices.Clone(image.Features), ofLaterRelease),
+		Temporary: func(string) string { return temporaryName(r.id, image) },
+		// A salvage must not be repeated, because it would list its losses twice.
+		Repeatable: !r.salvage,
 		Write: func(ctx context.Context, to nbd.Device) error {
 			// A repeated write takes back the progress of the failed attempt.
 			if done, left := r.meter.Progress(); counted > 0 {

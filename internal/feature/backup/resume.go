@@ -47,6 +47,7 @@ func targetsIn(st *store.Store) []target {
 		t := target{uuid: st.Identity().ImageUUID(info.ID), names: info.Names, features: info.Features}
 		if image, ok := st.Image(info.ID); ok {
 			id, uuid, _ := strings.Cut(image.Metadata()[receiptKey], " ")
+			// A receipt names the image that it was written for, and does not count in the metadata of any other image.
 			if uuid == t.uuid && repo.IsID(id) {
 				t.restoredFrom = id
 			}
@@ -86,7 +87,9 @@ func checkTarget(present []target, id string, ownBackup bool) (done bool, _ erro
 // Resume serves [api.BackupResume]. It starts a restore that continues where earlier jobs have stopped. If such a job
 // is running, it returns that job, and if the directory is restored already, it reports Done.
 func (r *Runner) Resume(ctx context.Context, request api.BackupResumeRequest) (out api.BackupResumed, err error) {
-	for _, j := range r.Jobs.Open() { // a running job comes first, because it may end at any time
+	// Look for a running job before looking at the images. In the other order, a job could end in between, and the
+	// images would seem unfinished with no job at work on them.
+	for _, j := range r.Jobs.Open() {
 		if j.Type == events.JobBackupRestore && j.Backup.ID == request.ID && j.Backup.Resumable {
 			return api.BackupResumed{Job: j}, nil
 		}
@@ -125,6 +128,7 @@ type remainder struct {
 // kept. Other drafts are listed for removal if their backup's ID is in known, and are an error otherwise.
 func remainderOf(b repo.Backup, present []target, known []string) (remainder, error) {
 	rest := remainder{whole: map[string]target{}}
+	// With ownBackup false, a directory that was restored from another backup is always an error.
 	if done, err := checkTarget(present, b.ID, false); done || err != nil {
 		return rest, err
 	}

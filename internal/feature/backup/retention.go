@@ -49,7 +49,8 @@ func holds(b repo.Backup, image repo.Image) bool {
 // groups of backups, and a backup stays if any group keeps it. The groups are:
 //   - the whole series;
 //   - for each present image that the newest backup lacks, the backups that have that image;
-//   - each of these without the backups that are damaged or have only drafts, so that those displace no sound one.
+//   - each of these without the backups that are damaged or have only drafts (images that were still being filled), so
+//     that those displace no sound one.
 func expired(
 	series []repo.Backup, s events.ScheduleSettings, present []repo.Image, damaged func(id string) bool,
 ) (ids []string, err error) {
@@ -89,8 +90,8 @@ func expired(
 	return ids, nil
 }
 
-// lastBackupOf finds the images that lose their last backup if the backups ids are removed from series in that order.
-// It returns the full names of those images, by the ID of that last backup.
+// lastBackupOf finds the images that lose their last backup if the backups with the given IDs are removed from a
+// series, in that order. It returns the full names of those images, by the ID of that last backup.
 func lastBackupOf(directory events.DirectoryName, series []repo.Backup, ids []string) map[string][]string {
 	images := map[string][]string{}
 	left := slices.Clone(series)

@@ -188,7 +188,8 @@ func (r *Runner) Attach(ctx context.Context, c Copy) (detach func()) {
 	return func() {
 		r.mu.Lock()
 		r.opening = nil
-		cancel() // under the lock, so that a series which finds no opening knows why
+		// Cancel under the lock. A schedule's worker that finds r.opening nil then also sees that its context has ended.
+		cancel()
 		r.mu.Unlock()
 		detachJobs()
 		o.running.Wait()
@@ -198,7 +199,7 @@ func (r *Runner) Attach(ctx context.Context, c Copy) (detach func()) {
 // load reads the runner's file of jobs and last backups, at the first call only. Jobs that an earlier process has left
 // unfinished are recorded as ended.
 func (r *Runner) load() {
-	if r.loaded { // only Attach uses it
+	if r.loaded { // it needs no lock, because only Attach calls load
 		return
 	}
 	r.loaded = true

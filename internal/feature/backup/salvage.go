@@ -34,7 +34,8 @@ func (l *losses) add(image string, offset, length uint64) {
 	l.bytes += length
 }
 
-// flush logs the last range, and adds it to the ranges if there is room.
+// flush ends l.open, the lost range that add has been extending. It logs that range, and appends it to l.ranges unless
+// that list is full.
 func (l *losses) flush() {
 	if l.open.Length == 0 {
 		return

@@ -45,7 +45,8 @@ func (r *Runner) Describe() (schedules []api.Schedule, last []api.LastBackup) {
 	return schedules, last
 }
 
-// LastOf returns the last good backup of a schedule of the journal, or nil if that makes no backups here.
+// LastOf returns the last good backup of a schedule that also takes snapshots. It returns nil if there is no such
+// schedule that makes backups here.
 func (r *Runner) LastOf(schedule string) *api.LastBackup {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -92,7 +93,9 @@ func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
 			last.Continuous = shipper.progress.assess(p.interval(), o.end(), repository.lost(), time.Now())
 			stillStarting := shipper.progress.current.IsZero() && !last.Continuous.Late
 			last.Untried = last.Untried || stillStarting
-			if last.Continuous.AgeSeconds > 0 { // the writes with which a replica has caught up are older than their arrival
+			// A replica may have reduced its lag since the last upload. The writes that it has caught up on are older than
+			// their arrival here, so the backup is older by that reduction.
+			if last.Continuous.AgeSeconds > 0 {
 				last.Continuous.AgeSeconds += max(0, shipper.progress.lag-o.lag())
 			}
 		}
@@ -110,7 +113,9 @@ func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
 // backup reads them, and if they are the base of a schedule's next backup. The base is the snapshot of the last backup,
 // without which the next backup would have to read all data.
 func (r *Runner) Needs(position events.Position) error {
-	if err := r.Reads(position); err != nil { // first, because a job records its backup before it ends
+	// Check the running jobs first. A job records its backup in r.last before it ends, so a job that ends between
+	// the two checks is seen by the second.
+	if err := r.Reads(position); err != nil {
 		return err
 	}
 	r.mu.Lock()

@@ -138,7 +138,8 @@ func (s *series) run(ctx context.Context) {
 		}
 
 		tick, due := s.tick(p, tried)
-		if !due { // changes of the copy matter only while a time that is due waits for a snapshot
+		// A change of the copy may bring the snapshot that a due backup waits for. At other times it does not matter.
+		if !due {
 			changed = nil
 		}
 		select {
@@ -205,9 +206,9 @@ func (s *series) upcoming(p Plan) events.Instant {
 	return s.next
 }
 
-// tick returns a timer for the schedule's next look at the clock, and whether a backup time has already come. tried is
-// the goal (the settings and the snapshot) of the last attempt. A schedule that takes its own snapshots is woken by
-// those, so it gets a nil channel.
+// tick returns a timer after which the schedule p should check again for a due backup, and whether a backup is due
+// already. tried is the goal (the settings and the snapshot) of the last attempt. A schedule that takes its own
+// snapshots is woken by each snapshot, so it gets a nil channel.
 func (s *series) tick(p Plan, tried goal) (_ <-chan time.Time, due bool) {
 	if !p.BackupOnly {
 		return nil, false
@@ -216,7 +217,8 @@ func (s *series) tick(p Plan, tried goal) (_ <-chan time.Time, due bool) {
 	if left := time.Until(next.Time()); left > 0 {
 		return time.After(min(left, clockInterval)), false
 	}
-	if s.awaits(p, next) || s.goalOf(p) != tried { // the time may have come meanwhile
+	// Look again soon if the backup waits for a snapshot, or if it has become due only since the caller's last look.
+	if s.awaits(p, next) || s.goalOf(p) != tried {
 		return time.After(snapshotInterval), true
 	}
 	return time.After(clockInterval), true
@@ -228,7 +230,8 @@ func (s *series) awaits(p Plan, due events.Instant) bool {
 	s.mu.Lock()
 	urgent := s.requested != 0 || s.overdue
 	isFirst := s.lastOf(p).ID == ""
-	since := cmp.Or(s.unprotected[p.Name], events.InstantOf(time.Now())) // the images may be newer than the inventory
+	// s.unprotected has no time yet if the first images were created after the last inventory. The wait then begins now.
+	since := cmp.Or(s.unprotected[p.Name], events.InstantOf(time.Now()))
 	s.mu.Unlock()
 	if urgent || due == 0 {
 		return false
@@ -286,7 +289,8 @@ func (s *series) goalOf(p Plan) goal {
 	last := s.lastOf(p)
 	s.mu.Unlock()
 	switch {
-	case newest.Position == 0 && len(s.opened.Store.Images()) > 0: // if a time is due, its attempt fails for lack of a snapshot
+	case newest.Position == 0 && len(s.opened.Store.Images()) > 0:
+		// There are images, but no snapshot. If a backup is due, this goal makes its attempt fail and report that.
 		return goal{plan: p, moment: moment{Due: due}}
 	case newest.Position == 0 || !newest.newerThan(last.moment):
 		return goal{plan: p}
@@ -310,7 +314,9 @@ func (s *series) attempt(ctx context.Context, p Plan) (goal, error) {
 		s.setLate()
 		all, err = s.read(ctx, repository, p)
 	}
-	if err == nil || missing != nil { // the base of the next backup is known now, or there is none
+	// Until the repository has been read, any snapshot up to s.unsure is kept, because it may be the base of the next
+	// backup. Now the base is known, or there is no repository and so no base. The primary may remove the others.
+	if err == nil || missing != nil {
 		s.mu.Lock()
 		s.unsure = 0
 		s.mu.Unlock()
@@ -415,7 +421,7 @@ func (s *series) tryBackUp(ctx context.Context, repository *Repository, p Plan, 
 	g := s.goalOf(p)
 	current, _ := s.opened.plan(p.Name)
 	nothingDue := g == (goal{plan: p})
-	if current != p || nothingDue { // the wait may have been long
+	if current != p || nothingDue { // the settings or the goal may have changed during the wait
 		return g, nil
 	}
 	if g.snapshot == "" {
@@ -462,7 +468,8 @@ func (s *series) removeExpired(ctx context.Context, repository *Repository, p Pl
 	}
 	s.unpruned = true
 	lastOf := lastBackupOf(s.cfg.Directory, all, ids)
-	versioned := sync.OnceValue(func() bool { return repository.keepsVersions(ctx) }) // some S3 credentials learn that only from a delete
+	// Ask only after the first removal. With some S3 credentials, only a delete reveals that the bucket is versioned.
+	versioned := sync.OnceValue(func() bool { return repository.keepsVersions(ctx) })
 	for _, id := range ids {
 		if err := opened.Remove(ctx, id); err != nil {
 			if fault.CodeOf(err) == fault.NotFound { // it is gone already

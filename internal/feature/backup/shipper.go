@@ -114,8 +114,9 @@ func (r *Runner) wakeShippers(o *opening) {
 // in the background, and the loop receives their results.
 func (s *shipper) run(ctx context.Context) {
 	defer s.close()
-	// Delay the trimming of the whole journal. The hold applies only while the journal is small.
-	s.opened.Journal.Hold(s.plan.Name, 0) // until the newest backed-up moment is known
+	// Keep the whole journal from being trimmed until the newest backed-up moment is known. Such a hold applies only
+	// while the journal is small.
+	s.opened.Journal.Hold(s.plan.Name, 0)
 	ticker := time.NewTicker(s.plan.interval())
 	defer ticker.Stop()
 	verified := s.cfg.Repositories.watchReadable(s.plan.repo())
@@ -283,7 +284,8 @@ func (s *shipper) checkHead(ctx context.Context, now time.Time) error {
 	}
 
 	s.abandon(ctx, baseLost(base))
-	opened, err := s.to.open(ctx) // a new base is useless if the key has gone too
+	// Open the repository again, to check that its key is not lost too. A new base would then be useless.
+	opened, err := s.to.open(ctx)
 	if err == nil && opened != s.to.repo {
 		return errors.New("it was created again, or its file has changed")
 	}

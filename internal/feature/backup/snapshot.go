@@ -12,8 +12,8 @@ import (
 	"tidemark/internal/store"
 )
 
-// findSnapshot returns the newest snapshot of the whole directory that has a name or a UUID, or the newest of all if
-// name is empty.
+// findSnapshot returns the newest snapshot of the whole directory whose name or UUID equals name. An empty name matches
+// every such snapshot.
 func findSnapshot(st *store.Store, name string) (newest store.SnapshotInfo, ok bool) {
 	for s := range groupSnapshots(st) {
 		matches := name == "" || name == s.Name || name == store.SnapshotUUID(s.ID, s.Position, s.Created)
@@ -25,7 +25,8 @@ func findSnapshot(st *store.Store, name string) (newest store.SnapshotInfo, ok b
 	return newest, ok
 }
 
-// groupSnapshots yields each image's part of the snapshots of the whole directory.
+// groupSnapshots yields the images' snapshots that belong to a snapshot of the whole directory. A snapshot of the
+// directory is thus yielded once for each image that it covers.
 func groupSnapshots(st *store.Store) iter.Seq[store.SnapshotInfo] {
 	return func(yield func(store.SnapshotInfo) bool) {
 		for _, info := range st.Images() {
@@ -134,6 +135,7 @@ func (c *content) NextData(offset uint64) (uint64, error) {
 
 func (c *content) Knows(snapshot string) bool { return c.bases[snapshot] != nil }
 
+// Changed reports whether a range may differ from the snapshot with the given UUID. If it cannot tell, it reports true.
 func (c *content) Changed(snapshot string, offset, length uint64) bool {
 	if !c.Knows(snapshot) {
 		return true

@@ -97,6 +97,8 @@ func (s *series) runVerifications(ctx context.Context) {
 			v = s.verifyOnce(ctx, p, v)
 			if v.failure == nil {
 				if shipper != nil {
+					// A verification cannot notice that the newest segment of a continuous backup is gone. The
+					// shipper knows that segment, so it is asked to check.
 					shipper.auditWanted.Store(true)
 				}
 				backoff.Reset()
@@ -189,7 +191,7 @@ func (s *series) verify(ctx context.Context, p Plan) (none repo.Verified, _ erro
 	}
 
 	list := opened.List
-	if p.interval() > 0 {
+	if p.interval() > 0 { // the schedule is a continuous backup
 		list = opened.ListWithLost
 	}
 	all, err := list(ctx, s.cfg.Directory.String())

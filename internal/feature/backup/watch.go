@@ -27,7 +27,9 @@ func (r *Repository) watch(ctx context.Context) {
 	for wait.Sleep(ctx, damageInterval) {
 		if r.present.takeRefresh(time.Now()) || len(r.unrestorable()) > 0 {
 			r.refresh(ctx)
-		} else if r.gone.Load() { // the schedules try again only after minutes
+		} else if r.gone.Load() {
+			// The storage had no repository at the last try. If it is back, open wakes the schedules, which would
+			// otherwise retry only after minutes.
 			_, _ = r.open(ctx)
 		}
 	}
@@ -110,7 +112,9 @@ func (p *presence) takeRefresh(now time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	due := now.Sub(p.asked) >= watchInterval
-	if p.shippers > 0 { // with continuous backups, time counts only up to their last upload, so idle ones cause few requests
+	// With continuous backups (shippers), the interval counts only up to their last upload. While they upload nothing,
+	// the list is read only every idleInterval, which saves requests.
+	if p.shippers > 0 {
 		due = p.shipped.Sub(p.asked) >= watchInterval || now.Sub(p.asked) >= idleInterval
 	}
 	if due {

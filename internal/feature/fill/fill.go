@@ -124,8 +124,8 @@ func (f *Filler) Run(ctx, opening context.Context, images ...Image) (Failure, er
 }
 
 // create creates an empty image under its temporary name, and sets its metadata. It does nothing if an earlier run has
-// written the image. The creation itself uses opening, which lasts as long as the directory is open, and not the
-// cancellable ctx. Otherwise a cancelled creation could still take effect after the cleanup, and leave an image.
+// written the image. The request to create the image uses the context opening, which lasts as long as the directory is
+// open. With ctx, a cancelled request could still take effect after the cleanup, and leave an image.
 func (f *Filler) create(ctx, opening context.Context, d *draft) error {
 	if d.Written != "" {
 		// d.temporary stays empty, so that discard keeps the image after a failure: its siblings may already have their names.

@@ -165,7 +165,7 @@ func (a *activitySummary) count(e events.Event, position events.Position, at eve
 	if !changes {
 		return
 	}
-	if a.image == "" {
+	if a.image == "" { // no image was requested, so all images are counted together
 		image = 0
 	}
 	stepBegins := at - at%events.Instant(a.step)
@@ -226,6 +226,7 @@ func (a *activitySummary) result(directory events.DirectoryName) (api.Activity, 
 		}
 	}
 	for _, o := range a.operations {
+		// An operation without images concerns the whole directory, and so every image.
 		if len(o.images) == 0 || slices.ContainsFunc(o.images, selected) {
 			out.Operations = append(out.Operations, o.Operation)
 		}

@@ -46,9 +46,10 @@ type candidate struct {
 
 // chooseByTime picks the journal position that a requested time means, when the journal's timestamps jump backwards.
 // all has one candidate for each stretch between such jumps, in journal order, and the result is an index into all.
-// Normally the last candidate wins. But a clock that was slow and then jumped forward has skipped the requested time,
-// and also the rest of an earlier stretch's times. That earlier stretch then wins if its candidate is nearer to the
-// requested time.
+//
+// Normally the last candidate wins. But the clock of its stretch may have been slow, and then have jumped forward past
+// the requested time. An earlier stretch wins if that jump has skipped all its remaining times too, and its candidate
+// is nearer to the requested time.
 func chooseByTime(all []candidate) int {
 	chosen := len(all) - 1
 	for i := chosen - 1; i >= 0; i-- {

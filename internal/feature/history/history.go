@@ -55,9 +55,9 @@ type Manager struct {
 func NewManager(c *host.Copy) *Manager { return &Manager{copy: c} }
 
 // Feature returns the host feature that maintains the copy's history and answers requests about it. c describes the
-// same copy. A primary passes record, which journals the setting and dropping of restore points, and in changes its
-// handlers of the requests that change the history. A replica passes a nil record: it follows the primary's entries,
-// and drops restore points early only when its own disk is full.
+// same copy. At a primary, record journals the setting and dropping of restore points, and the parameter changes has
+// the handlers of the requests that change the history. At a replica, record is nil: the replica follows the primary's
+// entries, and drops restore points early only when its own disk is full.
 func (hm *Manager) Feature(stage host.Stage, c host.Catalog, record Record, changes ...rpc.Handler) host.Feature {
 	return host.Feature{
 		Stage:    stage,
@@ -132,7 +132,9 @@ func (hm *Manager) Info(ctx context.Context) (api.RetainedHistory, error) {
 // the history's limits, the free space, and the range of the journal.
 func (hm *Manager) retention(ctx context.Context) (r retention, err error) {
 	c := hm.copy
-	copying := !c.Store.Complete() // read first, because a sync may end in the meantime
+	// Read this first. If a sync ends during this call, the values that were read before its end must not count as those of
+	// a complete copy.
+	copying := !c.Store.Complete()
 	keep, points, _ := c.Store.RestorePoints().Points()
 	r = retention{
 		copying:   copying,
@@ -304,7 +306,7 @@ func (hm *Manager) Check(ctx context.Context, record Record) error {
 
 	if record == nil {
 		// A replica follows the primary's entries, and drops points by itself only when its own disk is full.
-		// Zero means no configured limit, so only the disk's space counts.
+		// So the configured limit is cleared here, and only the disk's space counts.
 		r.keep.KeepBytes = 0
 		excess := r.excessPoints()
 		if excess == 0 {

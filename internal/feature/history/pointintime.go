@@ -110,7 +110,9 @@ func (hm *Manager) pathTo(ctx context.Context, position events.Position) (path r
 		return j.Open() || path.point.Position < j.Concluded.Position
 	}
 	if job, ok := c.Store.Jobs().Find(restoresOnPath); ok {
-		if !job.Open() && job.Concluded.Position <= position { // the restore point at its end is gone
+		// If the restore ended before the position, the path should start at the restore point at the restore's end. It
+		// starts earlier, so that restore point is gone.
+		if !job.Open() && job.Concluded.Position <= position {
 			return path, hm.explainUnreachable(ctx, applier.ErrTrimmed)
 		}
 		return path, fault.New(fault.NotFound, "at %v %s was being restored; %v is the last moment before that",
@@ -237,7 +239,8 @@ func (hm *Manager) admitFork(bytes uint64) error {
 	return nil
 }
 
-// read calls each for the journal's messages from first to last, and checks that each continues the previous one.
+// read passes the journal's messages with the sequences from first to last to the callback each. It checks that every
+// message continues the previous one.
 func (hm *Manager) read(ctx context.Context, first, last uint64, each func(events.JournalMessage) error) error {
 	var previous events.Mark
 	next := first
@@ -279,7 +282,8 @@ func (hm *Manager) clone(ctx context.Context, r api.PastCloneRequest, onProgress
 func BuildClone(
 	s *host.Service, source string, r api.PastCloneRequest, use diskspace.Use, build func(folder string, id store.Identity) error,
 ) error {
-	if ok, _ := regexp.MatchString(`^[0-9a-f]{16}$`, string(r.Into)); !ok { // it names a folder
+	// The id becomes the name of a folder, so it must not be an arbitrary path.
+	if ok, _ := regexp.MatchString(`^[0-9a-f]{16}$`, string(r.Into)); !ok {
 		return fault.New(fault.Usage, "%.40q is no id of a directory", r.Into)
 	}
 	if r.Node != s.Node.Name {

@@ -45,7 +45,8 @@ type Owner struct {
 // NewOwner returns the owner's part for a copy.
 func NewOwner(cfg Config) *Owner { return &Owner{cfg: cfg, receiver: NewReceiver(cfg.Copy)} }
 
-// Feature returns the owner's part, with its receiver, as a feature of its copy.
+// Feature returns the [host.Feature] for parcels at the owner's copy: the receiver's feature, with the owner's request
+// handlers in place of the receiver's.
 func (o *Owner) Feature() host.Feature {
 	f := o.receiver.Feature()
 	id := o.cfg.Copy.Dir.ID

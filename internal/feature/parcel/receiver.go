@@ -165,7 +165,7 @@ func (r *Receiver) receive(p api.Parcel, steps <-chan api.ParcelStepRequest) (se
 			case request.Step == api.ParcelOpen, request.Step == api.ParcelKeep: // these only show that the sender is alive
 			case request.Step != api.ParcelSeal: // the parcel is dropped
 				return false, nil
-			case request.Parcel != p: // p counts the messages that have arrived
+			case request.Parcel != p: // the sender's count of messages must equal p.Messages, the number that have arrived
 				return false, errMessage(p.Messages)
 			default:
 				return true, parcel.Seal()
@@ -193,7 +193,7 @@ func (r *Receiver) write(parcel *store.Parcel, m *nats.Msg, number uint64) error
 		answer = fmt.Appendf(nil, "node %s: %v", s.Node.Name, err)
 	}
 	if rpc.Answerable(m.Reply) {
-		_ = m.Respond(answer) // the sender gives up without it
+		_ = m.Respond(answer) // if the answer is lost, the sender times out and gives the parcel up
 	}
 	return err
 }

@@ -133,8 +133,9 @@ func (d *device) Write(_ context.Context, p []byte, off uint64, _ bool, done fun
 	done(context.Cause(d.ctx))
 }
 
-// publish sends the buffered writes to all copies as one message. It then waits until no more than pending answers are
-// outstanding. After an error, it cancels the whole parcel.
+// publish sends the buffered writes to all copies as one message. It then waits for their answers. The parameter
+// pending is how many answers may still be outstanding when publish returns. After an error, it cancels the whole
+// parcel.
 func (d *device) publish(pending int) {
 	finishMessage(d.message, d.plan.Messages)
 	err := d.Conn.PublishRequest(d.plan.Subject(d.Directory), d.answers.Subject, d.message)
@@ -142,7 +143,9 @@ func (d *device) publish(pending int) {
 	d.pending += 1 + len(d.plan.Standbys) // the owner and each standby answer
 	d.plan.Messages++
 
-	ctx, cancel := context.WithTimeout(d.ctx, answerTimeout+2*keepInterval) // a step fails first, and names the node
+	// The timeout is longer than that of the periodic keep-alive step. So if a copy falls silent, that step fails first, and
+	// its error names the node.
+	ctx, cancel := context.WithTimeout(d.ctx, answerTimeout+2*keepInterval)
 	defer cancel()
 	for ; err == nil && d.pending > pending; d.pending-- {
 		var answer *nats.Msg

@@ -136,6 +136,7 @@ func (c hosted) repairedAtSources(ctx context.Context, primary bool) (ended even
 		sources = c.Repairs.Others.Peers()
 	}
 	if parent := c.Repairs.Others.Parent; parent != nil {
+		// The first of the parent's copies is its owner's.
 		sources = append(sources, parent.Site()[0])
 	}
 	for _, source := range sources {

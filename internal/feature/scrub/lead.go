@@ -76,7 +76,7 @@ func (l *leader) run(ctx context.Context) {
 // adoptNewest asks the site's other copies for their histories of scrubs, and adopts the newest one if that is newer
 // than this copy's. This copy may have been away or rebuilt before it became the leader.
 func (l *leader) adoptNewest(ctx context.Context) {
-	for _, r := range l.send(ctx, Order{}) {
+	for _, r := range l.send(ctx, Order{}) { // an empty order asks for the copy's history
 		l.mu.Lock()
 		newer := r.History != nil && r.History.Revision > l.record.History.Revision
 		if newer {
@@ -137,6 +137,7 @@ func (l *leader) tell(ctx context.Context, h history) []Report {
 // a copy that the last job missed is back. Otherwise idle returns when it is time to decide again: when the history h
 // or the interval changes, or an absent copy should be asked again.
 func (l *leader) idle(ctx context.Context, h history, changed <-chan struct{}, retry *wait.Backoff) {
+	// A wrong clock may have dated the last scrub in the future, which would delay the next one.
 	if corrected := h.notAfter(now()); corrected.Attempted != h.Attempted || corrected.Scrubbed != h.Scrubbed {
 		l.changeIf(h, corrected)
 		return
@@ -149,7 +150,8 @@ func (l *leader) idle(ctx context.Context, h history, changed <-chan struct{}, r
 	scheduled := every > 0 && !h.newest().open()
 	// Revision is zero before the first job, when there is nothing to tell the other copies.
 	if h.Revision != 0 {
-		for _, r := range l.tell(ctx, h) { // the copy that was missed may be the leader by now
+		// The reports include this copy's own, because the last job may have missed this copy before it became the leader.
+		for _, r := range l.tell(ctx, h) {
 			if r.absent() {
 				sleep = retry.Next()
 			} else if h.newest().missed(r.Name()) {

@@ -232,7 +232,7 @@ func (w *worker) checkObjects(ctx context.Context) error {
 		if c.err != nil {
 			return c.err
 		}
-		if err := ctx.Err(); err != nil { // a paused job shows no more progress
+		if err := ctx.Err(); err != nil { // before the cursor moves, so that a paused job shows no further progress
 			return err
 		}
 		w.pass.Checked = c.at

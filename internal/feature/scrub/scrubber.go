@@ -94,7 +94,7 @@ func (s *Scrubber) attach(c *Copy) {
 // detach disconnects the scrubber from a copy that is being closed. It first waits for any write of the scrubber's
 // file.
 func (s *Scrubber) detach() {
-	s.saving.Lock() // the folder may be removed next
+	s.saving.Lock() // a running save must end first, because the copy's folder may be removed after detach
 	defer s.saving.Unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -28,6 +28,7 @@ const (
 // copy has no unproven blocks.
 func (s *Scrubber) FollowSources(ctx context.Context, blocks Blocks, repaired func(context.Context) events.Instant) {
 	for blocks.Totals().UnprovenBytes > 0 && wait.Sleep(ctx, sourceInterval) {
+		// Wait for this copy's turn. The node lets only one copy poll per sourceGap.
 		select {
 		case s.cfg.Node.polling <- struct{}{}:
 			time.AfterFunc(sourceGap, s.cfg.Node.polling.release)
@@ -67,7 +68,7 @@ func (r *record) followSource(repaired, now events.Instant) bool {
 		return false
 	case slices.ContainsFunc(last.Copies, func(c api.ScrubbedCopy) bool { return len(c.NotComparedWith) > 0 }):
 		r.Retries++
-	default: // every copy has voted, so no further scrub is needed
+	default: // the last scrub has compared all copies, so no further scrub is needed
 		r.Retries = sourceRetries
 		return false
 	}

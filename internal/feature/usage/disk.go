@@ -48,7 +48,8 @@ type DiskMetrics struct {
 	total, free, reserve, growth, fullIn *prometheus.Desc
 }
 
-// NewDiskMetrics returns the metrics of a gauge.
+// NewDiskMetrics returns the Prometheus metrics of the disk that gauge measures: its size, its free space and when it
+// will be full.
 func NewDiskMetrics(gauge *diskspace.Gauge) *DiskMetrics {
 	desc := func(name, help string) *prometheus.Desc { return prometheus.NewDesc(name, help, nil, nil) }
 	return &DiskMetrics{

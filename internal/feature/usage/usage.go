@@ -281,9 +281,10 @@ func (m *measurement) addCopy(ctx context.Context, folder string) error {
 
 // takeUses divides the allocated bytes of one file by what they are used for: images, snapshots, history or trash. l
 // has the bytes per use of the layer that the file belongs to, and is nil for a file of no layer. The bytes are
-// deducted from l, because a layer may have several files. kept says that the file is of a copy that was replaced but
-// is still kept. Its images are no longer the directory's, so only its trash is counted as such, and the rest as other
-// bytes.
+// deducted from l, because a layer may have several files.
+//
+// kept is set if the file belongs to a copy that was replaced but not deleted. The images of such a copy are no longer
+// the directory's, so everything except its trash counts as other bytes.
 func takeUses(allocated uint64, l *store.LayerUsage, kept bool) (space api.Space) {
 	take := func(use store.Use) uint64 {
 		if l == nil || (kept && use != store.ForTrash) {

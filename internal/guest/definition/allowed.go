@@ -90,7 +90,7 @@ func (r *rule) find(child *element) *rule {
 // selects reports whether e has allowed values in all fields that the rule requires.
 func (r *rule) selects(e *element) bool {
 	for field, values := range r.fields {
-		name, required := strings.CutSuffix(field, "!")
+		name, required := strings.CutSuffix(field, "!") // allowed.txt marks a required field with "!"
 		value := e.get(name)
 		if name == textField {
 			value = e.text
@@ -153,7 +153,8 @@ func (r *rule) filter(e *element, path string, omitted *omissions) (emptied bool
 	}
 	e.text = keep(textField, e.text)
 
-	// Build replaces the first of an element, so a second one must not reach libvirt.
+	// Unless its rule lets a child repeat, only the first of each name stays. Build replaces only the first, so a second one
+	// would reach libvirt unchanged.
 	seen := map[string]bool{}
 	e.children = slices.DeleteFunc(e.children, func(child *element) bool {
 		childRule := r.find(child)

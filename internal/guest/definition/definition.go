@@ -74,7 +74,8 @@ func Parse(stored string) (*Definition, error) {
 	}
 	devices := root.ensure("devices")
 	d.emulator = devices.child("emulator").content()
-	metadata := root.ensure("metadata") // Tidemark's own comes from the options
+	// Drop Tidemark's own metadata. Build adds the present ones, from Options.Metadata.
+	metadata := root.ensure("metadata")
 	metadata.children = slices.DeleteFunc(metadata.children, func(e *element) bool {
 		return strings.HasPrefix(e.name, "{urn:tidemark:")
 	})
@@ -126,6 +127,8 @@ func (d *Definition) summarize() error {
 // memoryMax keeps sums of guests' memory from overflowing.
 const memoryMax uint64 = 1 << 48
 
+// listDevices fills the exported fields that describe devices. It fails if a disk has no target, or shares it with
+// another.
 func (d *Definition) listDevices(devices *element) error {
 	targets := map[string]bool{}
 	for _, e := range devices.children {

@@ -93,7 +93,8 @@ func detach(e *element, omitted *omissions) {
 	case "audio":
 		replace("none", "spice")
 	case "channel":
-		if e.child("target").get("type") != "virtio" { // it forwards a network port; the filter refuses this type
+		// Such a channel forwards a network port. It gets a type for which the allow-list removes it.
+		if e.child("target").get("type") != "virtio" {
 			e.set("type", "guestfwd")
 			return
 		}
@@ -202,7 +203,9 @@ func attachNetworks(devices *element, networks map[string]Network, omitted *omis
 		kind := cmp.Or(to.Kind, Virtual)
 		source := newElement("source", kind.attribute(), to.Name)
 		switch {
-		case to.Plain: // a drill's report says that it does not try these
+		// These settings do not apply on a plain bridge, such as a drill's. They are not added to omitted, because a
+		// drill's report already says that it does not try the real networks.
+		case to.Plain:
 			e.remove("vlan", "virtualport", "filterref", "port", "bandwidth")
 			if to.Filter != "" {
 				e.add(newElement("filterref", "filter", to.Filter))

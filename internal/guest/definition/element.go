@@ -173,7 +173,7 @@ func (e *element) write(b *strings.Builder, indent string) {
 	namespace, tag := e.split()
 	if namespace == "" {
 		fmt.Fprintf(b, "%s<%s", indent, tag)
-	} else { // the only namespace of the list
+	} else { // libosinfo is the only namespace that allowed.txt permits
 		tag = "libosinfo:" + tag
 		fmt.Fprintf(b, "%s<%s xmlns:libosinfo='%s'", indent, tag, html.EscapeString(namespace))
 	}

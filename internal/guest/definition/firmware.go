@@ -49,7 +49,8 @@ func storedFirmware(root *element) firmware {
 
 	switch {
 	case f.x86:
-		// If libvirt chose and did not record its choice, take the secure build where it can run: it suits all variables.
+		// The definition may not say which firmware libvirt has chosen. Then assume the build with secure boot if the machine
+		// can run it, because that build suits all stored variables.
 		isQ35 := strings.Contains(system.child("type").get("machine"), "q35")
 		canBeSecure := isQ35 && root.child("features").child("smm").get("state") != "off"
 		unrecorded := f.loader == "" && loader.get("secure") == ""
@@ -113,7 +114,7 @@ func (f firmware) install(root *element, o Options, omitted *omissions) error {
 		omitted.compare(feature, newElement("smm", "state", "on"), "features/smm", "state")
 		feature.set("state", "on")
 	}
-	if len(o.Variables) == 0 { // any layout will do
+	if len(o.Variables) == 0 { // there are no stored variables that the firmware must fit
 		f.letLibvirtChoose(system, listedLoaders(o.Capabilities), omitted)
 		return nil
 	}
@@ -190,8 +191,9 @@ func listedLoaders(host *libvirtxml.DomainCaps) []string {
 	return host.OS.Loader.Values
 }
 
-// Loaders returns the files in which a host may have UEFI firmware. Debian 12 also has the builds of 2 MiB, which its
-// libvirt does not list. Debian 13 lacks them.
+// Loaders returns the files in which a host may have UEFI firmware. Those are the files that libvirt lists, and for
+// each OVMF build of 4 MiB also the build of 2 MiB. Debian 12 has the smaller builds although its libvirt does not list
+// them. Debian 13 lacks them, so a returned file need not exist.
 func Loaders(host *libvirtxml.DomainCaps) []string {
 	loaders := slices.Clone(listedLoaders(host))
 	for _, loader := range listedLoaders(host) {

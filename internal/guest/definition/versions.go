@@ -21,6 +21,7 @@ type addition struct {
 	attribute string // if set, only this attribute of the element
 }
 
+// additions lists the parts of a definition that an older libvirt does not know, and that may be left out for it.
 func additions() []addition {
 	return []addition{
 		// libvirt writes these by itself.
@@ -76,10 +77,12 @@ func (a addition) leaveOut(parent *element, path string, omitted *omissions) {
 	})
 }
 
-// Libvirt returns the latest version of libvirt that can have written the definition, but no later version than most.
+// Libvirt returns the latest version of libvirt that can have written the definition. The parameter most is an upper
+// limit for the result.
 func (d *Definition) Libvirt(most uint64) uint64 {
 	// From version 9.1 on, libvirt gives each q35 domain this watchdog.
 	implicit := func(e *element) bool { return e.get("model") == "itco" }
+	// So a q35 definition without it was written by an earlier version.
 	if strings.Contains(d.Machine, "q35") && !slices.ContainsFunc(d.root.child("devices").all("watchdog"), implicit) {
 		return min(most, implicitWatchdog-1)
 	}

@@ -278,7 +278,8 @@ func (d *Domain) Addresses(ctx context.Context) ([]netip.Addr, error) {
 		}
 		for _, source := range sources {
 			interfaces, err := d.conn.rpc.DomainInterfaceAddresses(d.ref, uint32(source), 0)
-			if err != nil && source == libvirt.DomainInterfaceAddressesSrcLease { // a guest need not have the others
+			// Errors of the other sources are ignored, because those may be unavailable: for example, a guest may have no agent.
+			if err != nil && source == libvirt.DomainInterfaceAddressesSrcLease {
 				return nil, err
 			}
 			if found := routable(interfaces); len(found) > 0 {
@@ -307,7 +308,8 @@ func (d *Domain) Screenshot(ctx context.Context) ([]byte, error) {
 	return call(ctx, d.conn, func() ([]byte, error) {
 		var data bytes.Buffer
 		_, err := d.conn.rpc.DomainScreenshot(d.ref, &data, 0, 0)
-		// After a whole picture, go-libvirt looks for the reply in the stream's empty last packet. Its error type is internal.
+		// After a whole picture, go-libvirt tries to decode the stream's empty last packet as the reply, and fails. That error
+		// is harmless. It is recognised by its text, because its type is in an internal package.
 		if err != nil && data.Len() > 0 && strings.HasPrefix(err.Error(), "xdr:") {
 			err = nil
 		}

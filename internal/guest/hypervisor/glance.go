@@ -10,7 +10,8 @@ import (
 // A daemon that starts while no domain runs gives out the same ids again.
 func (d *Domain) Run() int32 { return d.ref.ID }
 
-// PausedUUIDs names the paused domains with one call, which asks no qemu.
+// PausedUUIDs returns the UUIDs of the paused domains. It takes one call, which libvirt answers without asking any qemu
+// process.
 func (c *Conn) PausedUUIDs(ctx context.Context) ([]string, error) {
 	return call(ctx, c, func() (all []string, _ error) {
 		refs, _, err := c.rpc.ConnectListAllDomains(1, libvirt.ConnectListDomainsPaused)

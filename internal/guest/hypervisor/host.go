@@ -31,6 +31,7 @@ func (c *Conn) Version(ctx context.Context) (Version, error) {
 func (c *Conn) FreeMemory(ctx context.Context) (uint64, error) {
 	return call(ctx, c, func() (uint64, error) {
 		const allCells = -1
+		// A request for zero statistics returns how many there are.
 		_, count, err := c.rpc.NodeGetMemoryStats(0, allCells, 0)
 		if err != nil {
 			return 0, err
@@ -94,7 +95,7 @@ type Network struct {
 // Networks lists the host's virtual networks.
 func (c *Conn) Networks(ctx context.Context) ([]Network, error) {
 	return call(ctx, c, func() ([]Network, error) {
-		refs, _, err := c.rpc.ConnectListAllNetworks(1, 0)
+		refs, _, err := c.rpc.ConnectListAllNetworks(1, 0) // 1: return the list, not only its length; 0: no filter
 		if err != nil {
 			return nil, err
 		}
@@ -147,7 +148,7 @@ func (c *Conn) DestroyNetwork(ctx context.Context, name string) error {
 // Interfaces lists the names of the host's network interfaces, which include its bridges.
 func (c *Conn) Interfaces(ctx context.Context) ([]string, error) {
 	return call(ctx, c, func() ([]string, error) {
-		refs, _, err := c.rpc.ConnectListAllInterfaces(1, 0)
+		refs, _, err := c.rpc.ConnectListAllInterfaces(1, 0) // 1: return the list, not only its length; 0: no filter
 		names := make([]string, len(refs))
 		for i, ref := range refs {
 			names[i] = ref.Name

@@ -51,7 +51,7 @@ func (c *Conn) whyNoFolder(ctx context.Context, file string) (string, error) {
 		for attempt := 1; ; attempt++ {
 			pool, err := c.openPool(file, 0)
 			switch {
-			case strings.HasPrefix(pool.Name, poolPrefix):
+			case strings.HasPrefix(pool.Name, poolPrefix): // a temporary pool has opened, so the path is a folder
 				return "", c.rpc.StoragePoolDestroy(pool)
 			case hasCode(err, libvirt.ErrSystemError):
 				return strings.ReplaceAll(err.Error(), file, ""), nil

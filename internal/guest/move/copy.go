@@ -180,7 +180,8 @@ func (m *mover) complete(ctx context.Context, by *hypervisor.Domain, target stri
 	if err := to.announce(ctx, switching); err != nil {
 		return err
 	}
-	return m.awaitCopy(ctx, by, target, to) // the announcement took time
+	// The guest may have written more during the announcement, so wait until qemu has copied that too.
+	return m.awaitCopy(ctx, by, target, to)
 }
 
 // switchRunning waits until qemu has copied a running guest's disk, pauses the guest, and tells qemu to use the copy

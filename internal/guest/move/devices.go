@@ -14,7 +14,8 @@ import (
 // devicesUnit keeps the devices' helpers. One that a command starts itself would end with the user's login session.
 const devicesUnit = "tidemark-devices.service"
 
-// mapDevice maps an image for a guest. It first starts devicesUnit, if this host has that and it serves the gateway.
+// mapDevice maps an image for a guest. It first starts the systemd unit devicesUnit, if this host has that unit and the
+// unit serves the given gateway.
 func mapDevice(ctx context.Context, gateway, image string) error {
 	_, err := os.Stat("/run/systemd/system")
 	mayUseUnit := err == nil && gateway == device.GatewayDefault // systemd runs, and the unit serves only that gateway

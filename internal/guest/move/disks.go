@@ -117,7 +117,8 @@ func obstacle(d disk) string {
 	return ""
 }
 
-// mismatch says how the definition differs from the disk that the guest has now, or returns "" if it does not.
+// mismatch says how next, a disk in the definition for the next start, differs from live, the disk that the guest has
+// now. It returns "" if they agree.
 func mismatch(live, next disk) string {
 	switch now, then := location(live.Source), location(next.Source); {
 	case next.Target == nil:

@@ -204,6 +204,8 @@ func (m *mover) recoverEarlier(ctx context.Context, to destination) (view, error
 	if !found {
 		return v, err
 	}
+	// i.Resume means that the killed command may have paused the guest. Such a move is always settled, so that the
+	// guest can run again.
 	stillCopying := i.Stage == copying && !i.Resume && i.hasJob(v)
 	if stillCopying && path.Dir(i.Copy) == to.String() {
 		return v, nil

@@ -51,7 +51,8 @@ type protector struct {
 
 // Protect moves those disks of a domain into a directory that are not there yet, and stores its definition with them.
 func Protect(ctx context.Context, o Options, how Protection) (Result, error) {
-	if how.Directory.Path == "/" { // a plan could not name it
+	// A fail-over plan could not name a guest in the pool's root directory.
+	if how.Directory.Path == "/" {
 		return Result{}, fault.New(fault.Usage, "a guest needs a directory of its own in the pool: write %s/%s", how.Directory.Pool, o.Domain)
 	}
 	return o.run(ctx, func(m *mover) error {
@@ -90,7 +91,8 @@ func (p *protector) protect(ctx context.Context) error {
 	}
 
 	if v.state.Active() {
-		failsAtRestart := p.Attach == NBD && !p.version.ReconnectsNBD() // of the gateway
+		// Over NBD without reconnection, a restart of the gateway gives the guest I/O errors.
+		failsAtRestart := p.Attach == NBD && !p.version.ReconnectsNBD()
 		if len(targets) > 0 && failsAtRestart {
 			p.separateGateway(ctx)
 		}
@@ -106,8 +108,8 @@ func (p *protector) protect(ctx context.Context) error {
 		return err
 	}
 
-	// The history begins only now, because the bulk copy would double the space, and has no moment at which the guest could
-	// start.
+	// The directory's history is turned on only now. A history of the bulk copy would double the space that the disks
+	// take, and would contain no moment from which the guest could start.
 	if err := p.dir.keepHistory(ctx, p.History); err != nil {
 		return err
 	}
@@ -240,7 +242,8 @@ func (p *protector) checkDirectory(ctx context.Context, v view) error {
 		return err
 	}
 	p.entered = true
-	return guest.Enter(ctx, p.Site, p.Host, p.Domain, p.Directory, stored.Phase) // only the permitted host gets further
+	// Enter keeps the stored phase, updates the record, and fails unless this host has the permit.
+	return guest.Enter(ctx, p.Site, p.Host, p.Domain, p.Directory, stored.Phase)
 }
 
 // checkImages checks a directory that has no guest's record yet. It fails if the directory has images that are not
@@ -273,12 +276,14 @@ func (p *protector) checkImages(ctx context.Context, v view) error {
 	return nil
 }
 
-// checkSpace measures the disks with these targets, and compares them with the room at the site.
+// checkSpace measures the disks that targets names, such as vda, and checks that the site has room for them. If the key
+// may not ask for the site's free space, it only warns.
 func (p *protector) checkSpace(ctx context.Context, v view, targets []string) error {
 	var need hypervisor.DiskSize
 	for _, target := range targets {
 		d := diskOf(v.live, target)
-		if d.Mirror != nil { // it is partly there already
+		// An earlier command has begun to copy this disk, so part of its data is at the site already.
+		if d.Mirror != nil {
 			continue
 		}
 		if !v.state.Active() && d.Source.File == nil && d.Source.Volume == nil { // its data cannot be measured yet
@@ -319,7 +324,9 @@ func (p *protector) choose(ctx context.Context, d disk, running bool) (string, d
 		return slices.ContainsFunc(images, func(i api.Image) bool { return slices.Contains(i.Names, name) })
 	}
 	image := p.Directory.Join(freeName(d.Target.Dev, "", taken))
-	attachment := NBD // a helper needs no device
+	// A stopped guest's disk is copied by a temporary helper domain, for which NBD suffices. A running guest switches to
+	// the copy, so it needs the chosen attachment.
+	attachment := NBD
 	if running {
 		attachment = p.Attach
 	}

@@ -45,7 +45,7 @@ func (r *releaser) release(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if r.label.Directory == "" {
+	if r.label.Directory == "" { // the domain is not protected
 		return r.checkReleased(v)
 	}
 	if r.dir.name, err = events.ParseDirectory(r.label.Directory); err != nil {
@@ -84,7 +84,8 @@ func (r *releaser) release(ctx context.Context) error {
 	if v, err = r.look(ctx); err == nil && slices.ContainsFunc(targets, v.driverDiffers) {
 		r.warnf("libvirt cannot change the cache mode or the error policy of a running guest: the disks get their own settings when it is next shut down and started")
 	}
-	return r.forget(ctx) // another save makes the removal of the label durable
+	// Enter has removed the domain's label. forget saves the definition once more, which makes that removal durable.
+	return r.forget(ctx)
 }
 
 // driverDiffers reports whether a disk gets another cache mode or error policy at the next start.
@@ -110,7 +111,8 @@ func (r *releaser) check(ctx context.Context, v view, targets []string, phase re
 	if err := r.checkDomain(ctx); err != nil {
 		return err
 	}
-	if err := guest.Enter(ctx, r.Site, r.Host, r.Domain, r.dir.name, phase); err != nil { // only the permitted host gets further
+	// phase is the record's current phase, so this call leaves it unchanged. It fails unless this host has the permit.
+	if err := guest.Enter(ctx, r.Site, r.Host, r.Domain, r.dir.name, phase); err != nil {
 		return err
 	}
 	var need hypervisor.DiskSize
@@ -121,7 +123,8 @@ func (r *releaser) check(ctx context.Context, v view, targets []string, phase re
 		if err != nil {
 			return err
 		}
-		if d.Mirror == nil { // otherwise it is partly there already
+		// A disk with a Mirror is being copied already, so a part of it is in the folder. It is not counted.
+		if d.Mirror == nil {
 			need.Capacity += image.Size
 			need.Allocated += min(image.UsedBytes, image.Size)
 		}

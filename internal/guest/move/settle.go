@@ -29,7 +29,9 @@ func (m *mover) settle(ctx context.Context, i *intent) (outcome, error) {
 			return result, err
 		}
 	case abandoned:
-		i.Stage = copying // the guest has never used the copy
+		// Record that the guest has never used the copy. Otherwise, once the guest is resumed, a repeated call would find
+		// the outcome doubtful.
+		i.Stage = copying
 	case doubtful:
 	}
 	if err := m.save(ctx, i); err != nil { // this makes the definition durable, and so commits a switch
@@ -88,7 +90,8 @@ func (m *mover) conclude(ctx context.Context, i *intent) (outcome, error) {
 		}
 	}
 
-	// libvirt may have missed the pivot, so qemu is asked if libvirt still names the old disk.
+	// libvirt may have missed the pivot, which is qemu's switch to the copy. So if libvirt still names the old disk, ask
+	// qemu whether it really uses that disk.
 	usesNamedSource := true
 	live := diskOf(v.live, i.target())
 	if v.state.Active() && i.Stage == switching && location(live.Source) == i.From {

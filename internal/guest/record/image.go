@@ -145,6 +145,7 @@ func commit(ctx context.Context, d Device, body []byte) error {
 	if _, err := binary.Encode(block, binary.BigEndian, h); err != nil {
 		return err
 	}
+	// Both writes set FUA, so the slot is durable before the header points to it.
 	if err := d.WriteAt(ctx, body, h.slot(), true); err != nil {
 		return err
 	}

@@ -77,7 +77,7 @@ func load(ctx context.Context, root fs.FS, run func(ctx context.Context, tool st
 	if err := run(ctx, "semodule", "-i", file); err != nil {
 		return fmt.Errorf("load the SELinux module that admits qemu to the gateway: %w", err)
 	}
-	// -i passes over a folder that does not exist yet. systemd labels that when it creates it.
+	// With -i, restorecon ignores a folder that does not exist yet. systemd labels the folder when it creates it.
 	if err := run(ctx, "restorecon", "-R", "-i", gatewayFolder); err != nil {
 		return fmt.Errorf("give %s its SELinux label: %w", gatewayFolder, err)
 	}

@@ -53,7 +53,8 @@ type Counter struct {
 	held    bool           // its last result
 }
 
-// Open continues the count of the copy in folder, which is at a mark.
+// Open returns a counter that continues the running time saved for the copy in folder. The parameter at is the mark
+// that the copy has reached. If the saved record is missing or unreadable, the count starts from zero.
 func Open(fsys vfs.FS, folder string, at events.Mark, log *slog.Logger) *Counter {
 	c := &Counter{
 		fs: fsys, file: filepath.Join(folder, fileName), log: log,
@@ -99,9 +100,9 @@ func (c *Counter) advance() {
 	c.counted = now
 }
 
-// Applied records that the copy has now applied the message that ends at a mark. If the message's timestamp is clearly
-// earlier than that of the previous message, it also records a [Setback]. The timer that it sets is the one that saves
-// the record.
+// Applied records that the copy has now applied the message that ends at the mark end. If the message's timestamp is
+// clearly earlier than that of the previous message, it also records a [Setback]. It makes sure that the changed record
+// will be saved.
 func (c *Counter) Applied(end events.Mark) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -116,7 +117,9 @@ func (c *Counter) Applied(end events.Mark) {
 
 	switch {
 	case c.timer == nil: // not started
-	case setBack: // store it at once: after the next checkpoint, no replay would show it again
+	case setBack:
+		// Save at once. After the store's next checkpoint, a restart does not replay this message, and so could not
+		// find the setback again.
 		c.timer.Reset(0)
 	case c.resting: // the timer was off, because there was nothing worth saving
 		c.timer.Reset(wait.Until(saveIntervalMin))

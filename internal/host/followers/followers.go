@@ -155,7 +155,9 @@ func (t *Tracker) Register(ctx context.Context, b *bus.Bus, f events.PositionCom
 	}
 	last, _ := t.Positions.Last(f.Directory, f.Client)
 	f.Starts = last.Starts
-	if f.Site != t.node.Site.UUID { // a copy at this site publishes its own position, and its fencing token rules out duplicates
+	// Record the caller's connection, to detect two copies that report under one name. A copy at this site needs no
+	// such record: it publishes its own position, and its fencing token rules out duplicates.
+	if f.Site != t.node.Site.UUID {
 		t.Positions.RecordReport(f.Directory, f.Client, rpc.Caller(ctx), f.Mark)
 	}
 	if err := t.publish(ctx, b, f, events.ClientConnected); err != nil {
@@ -234,8 +236,8 @@ func (t *Tracker) RecordIdle(ctx context.Context, b *bus.Bus, f events.PositionC
 	return t.replaceRecord(ctx, b, f, idled)
 }
 
-// replaceRecord publishes f as a follower's record, provided that the follower's latest record is still known, the
-// record that the caller has read. If there is a newer record, it does nothing.
+// replaceRecord publishes f as a follower's record. The parameter known is the record that the caller has read. If the
+// follower has a newer record by now, replaceRecord does nothing.
 func (t *Tracker) replaceRecord(ctx context.Context, b *bus.Bus, known, f events.PositionCommitted) error {
 	last, seq := t.Positions.Last(f.Directory, f.Client)
 	if last != known {
@@ -427,6 +429,7 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 	var reply api.PositionReportReply
 	f := request.Position
 	f.Directory = r.Directory
+	// Only the owner may set Registered, because such a record reconnects a disconnected follower.
 	f.Registered = false
 	f.Role = events.Slave
 	f.Reads = rpc.Reads(ctx)
@@ -460,7 +463,8 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 	if request.Over == 0 {
 		sequence, err := r.Bus.Publish(ctx, events.StreamPositions, &f)
 		if err == nil && f.Starts != known.starts && r.Started != nil {
-			r.Followers.Positions.Record(sequence, f) // the fold may not have it yet
+			// The fold may not have read the new record yet, so add it before Started is called.
+			r.Followers.Positions.Record(sequence, f)
 			r.Started()
 		}
 		return reply, err

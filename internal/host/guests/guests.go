@@ -46,7 +46,8 @@ func StoredIn(metadata map[string]string, name events.DirectoryName, role events
 	// not have the guest, so own returns "" for a value with another name.
 	own := func(key string) string {
 		pool, _, _ := strings.Cut(metadata[key], "/")
-		if role == events.Master { // a replica's pool may have another name
+		// Only a primary compares the pool too, because a replica's pool may have another name than the primary's.
+		if role == events.Master {
 			pool = name.Pool
 		}
 		if value, found := strings.CutPrefix(metadata[key], pool+name.Path+": "); found {
@@ -193,9 +194,12 @@ func conclude(stored Stored, recent []api.GuestReport, due bool) api.GuestStatus
 	}
 	if r, found := holderAmong(recent, stored.GuestHolder); found {
 		s.GuestHolder = r.GuestHolder
-		s.Unprotected = cmp.Or(r.Unprotected, stored.Unprotected) // a disk counts as protected only once the record has it
+		// The disks count as protected only if both the report and the record say so.
+		s.Unprotected = cmp.Or(r.Unprotected, stored.Unprotected)
 		s.Unwatched = false
-		if r.Unprotected != "" && stored.Left == api.Redefined { // only `guest sync` sees that unprotected disks have replaced images
+		// The report does not show that the unprotected disks have replaced the guest's images. Only `guest sync` sees
+		// that, and stores it as Redefined, so the stored value stays.
+		if r.Unprotected != "" && stored.Left == api.Redefined {
 			s.Left = stored.Left
 		}
 	}

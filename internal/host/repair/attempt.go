@@ -104,7 +104,9 @@ func (a *attempt) askOthers(ctx context.Context) {
 		if !awaitsStandby {
 			peers = a.ask(ctx, peers)
 		}
-		if len(a.lagging) == 0 { // do not wait for silent copies: those of a new clone answer only once they are filled
+		// Ask the parent of a clone as soon as no copy lags, even if some have not answered. The other copies of a new
+		// clone answer only once they are filled.
+		if len(a.lagging) == 0 {
 			askParent()
 		}
 		if a.finished() || len(site)+len(peers) == 0 || waited >= a.Timeouts.Wait {
@@ -122,7 +124,8 @@ func (a *attempt) finished() bool {
 	return len(a.left) == 0
 }
 
-// explain joins the outcomes of the sources.
+// explain returns one error that says, for each other copy that was asked, why it did not repair the blocks. outcomes
+// has those reasons by the source's name. Sources that have no copy are left out.
 func explain(outcomes map[string]error) error {
 	var all []string
 	for _, name := range slices.Sorted(maps.Keys(outcomes)) {
@@ -193,8 +196,10 @@ func (a *attempt) bound(ctx context.Context, s *Source) (context.Context, contex
 }
 
 // fetch requests damaged blocks from another copy, and records whether that copy has answered. showings lists, for each
-// damaged object, the referenced layers that show it. If the copy has kept repairs waiting and has hung again a moment
-// ago, it is not asked, and the answer has its last error.
+// damaged object, the referenced layers that show it.
+//
+// A copy that has not answered for Timeouts.Wait is left alone for a while after each further failure, so that it does
+// not delay every repair. During that time, fetch returns the copy's last error without asking.
 func (a *attempt) fetch(ctx context.Context, s *Source, showings [][]store.Showing) answer {
 	began := time.Now()
 	if err := a.silent.skip(s.Name, a.Timeouts.Wait, began); err != nil {
@@ -244,7 +249,8 @@ func fetchByNames(ctx context.Context, s *Source, showings [][]store.Showing) an
 		}
 	}
 	if len(others) > 0 {
-		more, _ := s.Offers(ctx, store.ReadData, others...) // what it has sent already is worth using
+		// An error is ignored, so that the offers from the first request can still be used.
+		more, _ := s.Offers(ctx, store.ReadData, others...)
 		got.names = append(got.names, others...)
 		got.offers = append(got.offers, more...)
 	}
@@ -291,9 +297,9 @@ func (a *attempt) history() lineage.History {
 	return lineage.History{ID: id, Tags: tags, End: end}
 }
 
-// take passes the offers in another copy's answer to the store, which repairs the blocks that trust allows it to
-// accept. It records the repairs. lags is true if some block was not taken because its object has different versions in
-// the two copies.
+// take passes the offers in another copy's answer to the store, which repairs blocks with them. The parameter trust
+// says which offered blocks the store may accept. take records the repairs. lags is true if some block was not taken
+// because its object has different versions in the two copies.
 func (a *attempt) take(ctx context.Context, got answer, trust store.Trust) (lags bool) {
 	for _, offer := range got.offers {
 		i := slices.IndexFunc(got.names, func(n store.Showing) bool { return answers(offer, n) })

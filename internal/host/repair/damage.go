@@ -21,7 +21,7 @@ func count(damage []store.Damage) (blocks uint64) {
 	return blocks
 }
 
-// without returns the damage that is not in other.
+// without returns the blocks of the first list of damage that the second list does not have.
 func without(damage, other []store.Damage) (rest []store.Damage) {
 	known := make(map[place]store.BlockSet, len(other))
 	for _, o := range other {

@@ -14,7 +14,8 @@ import (
 // another copy's unproven block, which no checksum confirms.
 func (r *Repairer) Image(ctx context.Context, image *store.Image, onProgress func(rpc.Progress)) (api.Repaired, error) {
 	out := api.Repaired{Left: []api.Unreadable{}}
-	read := map[store.LayerID]store.LayerID{} // for each layer, the uppermost in its chain that has been read
+	// For each layer, read has the nearest layer at or below it that has been read, or zero.
+	read := map[store.LayerID]store.LayerID{}
 	for _, l := range r.in.Layers() {
 		below := read[l.Below]
 		if l.View.Image != image.ID() {
@@ -26,7 +27,8 @@ func (r *Repairer) Image(ctx context.Context, image *store.Image, onProgress fun
 		// Read only the blocks that the layer adds to those that have been read.
 		for index := uint64(0); ctx.Err() == nil; index++ {
 			s, ok, err := r.in.NextOwn(l.Layer, below, index)
-			if errors.Is(err, store.ErrNotFound) && below != 0 { // that snapshot was removed
+			// The snapshot of the layer below was removed meanwhile. So stop leaving out that layer's blocks.
+			if errors.Is(err, store.ErrNotFound) && below != 0 {
 				below = 0
 				s, ok, err = r.in.NextOwn(l.Layer, below, index)
 			}

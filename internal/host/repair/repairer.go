@@ -162,6 +162,8 @@ func (r *Repairer) Read(ctx context.Context, read func() error) error {
 	bounded, cancel := context.WithTimeout(ctx, r.Timeouts.Read)
 	defer cancel()
 
+	// met has the damage that this call has tried to repair. rereads counts the reads that failed on nothing new, so that
+	// a repair which does not hold cannot cause an endless loop.
 	var met []store.Damage
 	for rereads := 0; err != nil; err = read() {
 		damage := r.in.DamageOf(err)
@@ -176,7 +178,8 @@ func (r *Repairer) Read(ctx context.Context, read func() error) error {
 			return err
 		}
 		met = append(met, damage...)
-		result, _ := r.Repair(bounded, damage...) // Why has the error
+		// The error can be ignored, because result.Why includes it if any block stays damaged.
+		result, _ := r.Repair(bounded, damage...)
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
@@ -225,6 +228,7 @@ func (r *Repairer) Run(ctx context.Context) error {
 			left = r.in.Remaining(damage)
 			unreadable = r.events.reportUnreadable(unreadable, describe(r.in, left))
 			if retry {
+				// A slow attempt earns a longer pause, so that failing repairs do not keep the copy busy.
 				rest := min(restFactor*time.Since(began), retryIntervalMax)
 				due = time.Now().Add(max(backoff.Next(), rest))
 			}

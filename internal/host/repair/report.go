@@ -63,7 +63,7 @@ func (r Repaired) String() string {
 	if r.Blocks == 1 {
 		blocks = "1 block"
 	}
-	if r.Source == "" { // the sum of the repairs that got no event of their own
+	if r.Source == "" { // r only sums up the repairs that did not fit into the list: see collect
 		return blocks + " of further images repaired"
 	}
 	return fmt.Sprintf("%s of %s repaired from %s, within %s at %d",

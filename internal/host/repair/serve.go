@@ -120,7 +120,9 @@ func ownOffers(ctx context.Context, in *store.Integrity, r request) (offers []st
 			return nil, fault.New(fault.NotReady, "it stops serving its copy: %w", ctx.Err())
 		case err == nil:
 			offers = append(offers, offer)
-		case !errors.Is(err, store.ErrNotFound) && fault.CodeOf(err) != fault.Usage: // an image may be larger by now, or smaller
+		// The object is just left out if this copy lacks its layer (ErrNotFound), or the blocks lie outside the layer
+		// (Usage). The latter happens if only one of the two copies has applied a resize so far.
+		case !errors.Is(err, store.ErrNotFound) && fault.CodeOf(err) != fault.Usage:
 			return nil, err
 		}
 	}

@@ -182,6 +182,7 @@ func noAnswer(err error) error {
 
 // Send sends a request to the host of another copy.
 func (s *Source) Send(ctx context.Context, call api.Call) error {
+	// The permissions are those of the connection to this site, so they do not apply to a request to another site.
 	permissions := s.copies.Permissions
 	if s.Peer != nil && !s.Peer.SameSite {
 		permissions = nil
@@ -201,6 +202,7 @@ func (s *Source) Send(ctx context.Context, call api.Call) error {
 // objects of layers that the copy does not have. A copy of a release without checksums answers only requests for data,
 // and all its blocks count as unproven.
 func (s *Source) Offers(ctx context.Context, depth store.Depth, wanted ...store.Showing) ([]store.Offer, error) {
+	// This site cannot reach a peer's standbys. So the peer's owner is asked to add their data where its own are not good.
 	r := request{Site: s.copies.Self, Depth: depth, Standbys: s.Peer != nil && depth == store.ReadData}
 	for _, w := range wanted {
 		r.Objects = append(r.Objects, object{w.Layer, w.Index, w.Blocks})
@@ -255,7 +257,8 @@ func withCommonTags(theirs, ours []events.TagClaimed) []events.TagClaimed {
 	return slices.Concat(ours[:max(i, 0)], theirs)
 }
 
-// Exact returns [lineage.ExactVersions] of our history and the other copy's.
+// Exact fetches the other copy's history, and compares it with ours. It returns the range (after, upTo] in which equal
+// versions of an object prove equal content in the two copies; see [lineage.ExactVersions].
 func (s *Source) Exact(ctx context.Context, ours lineage.History) (after, upTo events.Position, err error) {
 	theirs, err := s.History(ctx, ours)
 	if err != nil {

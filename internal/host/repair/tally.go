@@ -83,7 +83,8 @@ func (t *Tally) fail(now time.Time, format string, args ...any) {
 	t.until = now.Add(symptomsWindow)
 }
 
-// writeFailed records that a repair could not be written. A full disk is not failing.
+// writeFailed records that a repair could not be written, and marks the disk as failing after failedWritesMax such
+// errors. An error from a full disk does not count.
 func (t *Tally) writeFailed(err error, now time.Time) {
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		return
@@ -97,8 +98,9 @@ func (t *Tally) writeFailed(err error, now time.Time) {
 }
 
 // readFailed records an I/O error on blocks that were not known to be damaged, and marks the disk as failing after
-// ioErrorsMax such errors. The error counts even if no other copy can repair the blocks. Another node may still be able
-// to serve them, although it cannot prove its blocks by checksums, or runs a release that sends no blocks.
+// ioErrorsMax such errors. The error counts even if no other copy can repair the blocks, because another node may still
+// be able to read them. That node may merely be unable to prove its blocks by checksums, or run a release that sends no
+// blocks.
 func (t *Tally) readFailed(cause string, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

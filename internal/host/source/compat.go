@@ -74,6 +74,7 @@ func (v verifier) objectsV020(ctx context.Context, r api.VerifyObjectsRequest) (
 		case !ok:
 			return reply, nil
 		case len(reply.Objects) == digestedMax || read >= digestedBytesMax || ctx.Err() != nil:
+			// The page ends here. If it is merely full, interrupted returns nil, and the follower asks for the next page.
 			reply.Next = index
 			return reply, v.interrupted(ctx)
 		}

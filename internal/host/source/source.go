@@ -230,6 +230,7 @@ func (s Server) check(_ context.Context, r api.SyncCheckRequest) (api.SyncCheckR
 		s.OnContact(r.Follower)
 	}
 	reply := api.SyncCheckReply{Disconnected: s.Followers.Disconnected(s.ID, r.Follower)}
+	// A follower at this site is a standby. If it takes over, it must know which resync requests are done.
 	if r.Site == s.SiteUUID {
 		reply.Resynced = s.Store.Resynced()
 	}
@@ -325,7 +326,8 @@ func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send f
 		object.OmitKnown(DecodeBitmap(r.Have), r.Digests)
 	}
 	return sendParts(r, object, func(part []byte) error {
-		_ = s.source.Compaction.Renew(r.Hold) // parts may be far apart; the next request gets the error
+		// Much time may pass between parts, so each part renews the pin. If that fails, the next request gets the error.
+		_ = s.source.Compaction.Renew(r.Hold)
 		return send(part)
 	})
 }
@@ -340,7 +342,8 @@ func (s *objectSender) read(ctx context.Context, r api.SyncObjectRequest, buf []
 	if err != nil || object.Bad == nil {
 		return object, err
 	}
-	if st.Recovering() { // the blocks may be merely torn
+	// During the recovery from a crash, the blocks may be only half written, and the replay may still complete them.
+	if st.Recovering() {
 		return object, fault.New(fault.NotReady, "the copy of %s at site %s is not complete yet", s.source.Name, s.source.Site)
 	}
 	if s.repair(ctx, store.Damage{Layer: layer, Index: r.Index, Blocks: object.Bad}) {
@@ -494,7 +497,7 @@ func (s Server) history(ctx context.Context, r api.HistoryRequest) (api.History,
 	return reply, nil
 }
 
-// tagsSince drops the tags before the claim at known, if that is among them.
+// tagsSince returns the tags from the claim whose mark is known onwards. It returns all tags if no claim has that mark.
 func tagsSince(tags []events.TagClaimed, known events.Mark) []events.TagClaimed {
 	for i, t := range tags {
 		if t.Mark.Same(known) {

@@ -107,7 +107,9 @@ func (l *Lane) Refund(n int64) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.credit = min(l.credit+float64(n), l.rate) // at most a second's worth: the rate may have been far higher at the Take
+	// The credit is limited to one second at the present rate. The rate may have been far higher at the Take, and a full
+	// refund would then allow a long burst.
+	l.credit = min(l.credit+float64(n), l.rate)
 }
 
 // measure returns a moving average of the lane's use, in bytes per second, and begins a new measurement. It must be

@@ -84,7 +84,8 @@ func NewClient(nc *nats.Conn, window *Window, lane *bandwidth.Lane, log *slog.Lo
 	if c.sub, err = nc.Subscribe(nc.NewInbox(), c.receive); err != nil {
 		return nil, err
 	}
-	if err = c.sub.SetPendingLimits(-1, -1); err != nil { // the window bounds it
+	// The subscription needs no limit on its pending messages, because the window already bounds them.
+	if err = c.sub.SetPendingLimits(-1, -1); err != nil {
 		return nil, errors.Join(err, c.sub.Unsubscribe())
 	}
 	go func() {
@@ -124,7 +125,8 @@ func (c *Client) Open(ctx context.Context, r api.FeedRequest, part Part,
 		return nil, api.FeedReply{}, err
 	}
 
-	part.Data = slices.Clip(part.Data) // the caller may give it to another feed too
+	// The caller may give part to another feed too, so an append must not write into its spare capacity.
+	part.Data = slices.Clip(part.Data)
 	f := &Feed{client: c, part: part, ready: make(chan struct{}, 1), bufferLimit: bufferMax}
 	c.mu.Lock()
 	c.lastID++
@@ -195,7 +197,8 @@ func (c *Client) receive(msg *nats.Msg) {
 	c.mu.Unlock()
 
 	c.lane.SetQueued(queued)
-	// A delayed frame shows that the link's window is too small only if the bandwidth cap is not the much tighter limit.
+	// frame.Waited says that the source had to delay the frame. That shows that the link's window is too small, unless the
+	// bandwidth cap allows at most half of that window, and so has caused the delay.
 	waitedForLink := frame.Waited && c.window.Left()/2 < c.cappedWindow()
 	c.window.recordFrame(len(msg.Data), waitedForLink, queued > 0)
 	if lost {
@@ -205,7 +208,8 @@ func (c *Client) receive(msg *nats.Msg) {
 
 	var strays []uint32 // feeds that are unknown here
 	items, err := c.unpack.unpack(frame)
-	// Heads go into a frame before pieces. So if the frame is small or has a piece, no head was left out for lack of room.
+	// roomLeft means that the source has left no head out of this frame for lack of room. That is so if the frame is small.
+	// It is also so if the frame has a piece of a journal message, because the source packs all heads before any piece.
 	roomLeft := len(items) < frameMin
 	if err == nil {
 		err = events.FeedItems(items, func(i events.FeedItem) error {
@@ -388,6 +392,8 @@ func (c *Client) keepAlive() {
 			if time.Since(src.lastSeen) > 2*heartbeatInterval {
 				c.notifyQuiet(src)
 			}
+			// Silence counts only up to the time before which everything that was sent has arrived. A later frame may still
+			// be on its way over a slow link.
 			silentFor := delivered.Sub(later(src.lastSeen, src.since))
 			if silentFor > sourceTimeout || src.overdue() {
 				silent = append(silent, src.pace)

@@ -124,8 +124,8 @@ func (f *Feed) isPaused() bool {
 	return f.paused
 }
 
-// addState adds an order to end, pause or resume this feed to a flow control message for the source, according to the
-// feed's current state.
+// addState adds this feed's current state to pace, a flow control message for the source. The message then tells the
+// source to end, pause or resume the feed.
 func (f *Feed) addState(pace *api.FeedPace) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -212,8 +212,9 @@ func (j *Journal) locateMark(ctx context.Context, mark, applied events.Mark, rep
 	return err
 }
 
-// Head publishes a new head, which says how far the journal reaches; last is the sequence of the journal's last
-// message. The feeds of heads send it to their followers, and the feeds of messages read on up to it.
+// Head publishes a new head, which says how far the journal reaches. last is the sequence of the journal's last
+// message. The feeds that carry heads send the new head to their followers. The feeds that carry messages continue
+// reading up to last.
 func (j *Journal) Head(head *events.HeadAdvanced, last uint64) {
 	data, err := events.Marshal(head)
 	if err != nil {

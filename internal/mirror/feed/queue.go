@@ -81,7 +81,9 @@ func (q *queue) appendPieces(items []byte, size int) []byte {
 		}.Append(items)
 
 		next.served += int64(n)
-		q.level = max(q.level, next.served-turnBytes) // the count of a feed that is always busy; see push
+		// q.level tracks how many bytes a feed would have been served if it had always been waiting. push uses it to limit
+		// the head start of a feed that was idle.
+		q.level = max(q.level, next.served-turnBytes)
 		next.offset += n
 		if next.offset == len(m.Data) {
 			q.removeFirst(next)

@@ -121,18 +121,18 @@ func (f *feed) read(ctx context.Context) {
 	f.onHead(f.journal.lastSequence()) // the journal may have advanced while the reader ended
 }
 
-// follow waits for one of the sender's limited reader slots, and then reads the journal with a JetStream consumer, and
-// queues the messages for sending. If no message comes for a while, it calls end, which must cancel ctx. It returns
-// errYield if the feed is paused or has ended, or has had its turn while other feeds wait for a slot. It keeps the slot
-// until the queued messages are sent.
+// follow waits for one of the sender's limited reader slots. It then reads the journal with a JetStream consumer, and
+// queues the messages for sending. If no message comes for a while, it calls the function end, which must cancel ctx.
+// It returns errYield if the feed is paused or has ended, or has read more than readQuantum bytes while other feeds
+// waited for a slot. It keeps the slot until the queued messages are sent.
 func (f *feed) follow(ctx context.Context, end func()) error {
 	all := f.sender.readers
 	return all.withSlot(ctx, func() error {
 		defer f.awaitSent()
 		idle := all.newIdleTimer(end)
 		defer idle.Stop()
-		handed := 0 // bytes that were read while other feeds waited for a slot
-		f.heavy = false
+		handed := 0     // bytes that were read while other feeds waited for a slot
+		f.heavy = false // the feed has its slot now, so its next read may try fetch again
 		return f.journal.log.FollowBurst(ctx, f.nextSequence(), readBytes, func(m bus.Message) error {
 			idle.Stop()
 			defer idle.restart()

@@ -221,7 +221,8 @@ func (s *sender) watch() {
 		}
 		s.mu.Lock()
 		gone := time.Since(s.seenAt) > paceTimeout
-		var feeds []*feed // to check; only a new feed or a change of the admissions calls for that
+		// The feeds are checked only if a feed was added, or the admissions have changed, since the last check.
+		var feeds []*feed
 		if s.joined || wait.Fired(changed) {
 			feeds = slices.Collect(maps.Values(s.feeds))
 			changed = s.server.Admissions.Watch()

@@ -165,6 +165,7 @@ func (f *Feed) LinkHoldsBack(bytes uint64) bool {
 func (f *Feed) exceedsShare(bytes uint64, rate float64) (shared, exceeds bool) {
 	f.client.mu.Lock()
 	defer f.client.mu.Unlock()
+	// With nil, queuedBeside counts the waiting feeds of all sources.
 	share := rate / float64(max(f.client.queuedBeside(nil), 1))
 	shared = f.source != nil && f.source.shared
 	exceeds = share > 0 && float64(bytes) > share

@@ -83,7 +83,8 @@ func dial(ctx context.Context, to address) (*Wire, error) {
 	attempts.begin()
 	underway := 1
 	var failure error
-	admitting := slices.Clone(to.urls) // the nodes that have not refused the key or been distrusted
+	// admitting has the nodes that have neither refused this site's key nor shown an untrusted certificate.
+	admitting := slices.Clone(to.urls)
 	next := time.NewTimer(wait.Jitter(dialInterval))
 	defer next.Stop()
 	for {
@@ -160,8 +161,10 @@ func connect(ctx context.Context, to address, url string) (*Wire, error) {
 		Name: to.name, URL: url, Log: to.log, PullBytes: pullBytes, PeerUser: to.peerUser,
 		Options: slices.Concat(to.options, []nats.Option{
 			nats.NoReconnect(), nats.Timeout(dialTimeout), d.install,
-			nats.PingInterval(time.Hour),                    // the link sends its own probes
-			nats.FlusherTimeout(nats.DefaultFlusherTimeout), // the options of this site have a short one, and a link may be slow
+			nats.PingInterval(time.Hour), // the link sends its own probes
+			// Restore the default, because the options for this site's own NATS set a timeout that is too short for a slow
+			// link.
+			nats.FlusherTimeout(nats.DefaultFlusherTimeout),
 			nats.ClosedHandler(func(*nats.Conn) { end() }),
 		}),
 	})
@@ -215,6 +218,7 @@ func (d *dialer) watch(conn net.Conn, err error) (net.Conn, error) {
 	}
 	d.stop = append(d.stop, context.AfterFunc(d.ctx, func() { _ = conn.Close() }))
 	d.socket = conn
+	// Count no bytes, but record the new connection as the last sign of the peer.
 	d.traffic.received(0)
 	return countedConn{detour.Strict(conn), d.traffic}, nil
 }

@@ -145,7 +145,7 @@ func (l *Links) Join(ctx context.Context, peer events.PeerAdded) (*Link, error) 
 }
 
 // findOrDial returns the link to a peer that is established or still being dialled. If there is none, it starts to dial
-// in the background. The caller waits for the result's channel done, and then finds the link or the error in it.
+// in the background. The caller must wait until the result's done is closed, and then read its link or err.
 func (l *Links) findOrDial(at peers.Endpoint, peer events.PeerAdded) *pending {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -173,7 +173,8 @@ func (l *Links) findOrDial(at peers.Endpoint, peer events.PeerAdded) *pending {
 		l.mu.Unlock()
 		close(p.done)
 		if link != nil {
-			l.Leave(link) // all waiters may have given up
+			// Give back the use that was counted above. If all waiters have given up, this starts the link's idle timer.
+			l.Leave(link)
 			link.run()
 		}
 	})
@@ -286,7 +287,8 @@ func (k *Link) run() {
 	for _, w := range []*Wire{k.Talk, k.Bulk} {
 		group.Go(func() error { return w.probe(ctx, k.Window, w == k.Bulk) })
 	}
-	if err := group.Wait(); !errors.Is(err, context.Canceled) { // the link's users get their own errors
+	// If one connection is lost, abort both. err is dropped, because the link's users get errors from their own calls.
+	if err := group.Wait(); !errors.Is(err, context.Canceled) {
 		k.Talk.abort()
 		k.Bulk.abort()
 	}
@@ -328,8 +330,8 @@ func (w *Wire) probe(ctx context.Context, window *feed.Window, adapt bool) error
 func (w *Wire) awaitNextProbe(ctx context.Context, window *feed.Window, adapt bool, trip time.Duration) error {
 	began := time.Now()
 	interval := probeInterval
-	// Align the probe with the next tick of the clock. That can make the pause very short, so do it only if round trips
-	// are short too.
+	// Align the probe with the next multiple of probeInterval on the clock, so that an idle process wakes only once for
+	// all its periodic work. That can make the pause very short, so do it only if round trips are short too.
 	if trip < busyProbeInterval {
 		interval = max(wait.UntilTick(probeInterval), busyProbeInterval)
 	}

@@ -116,5 +116,6 @@ func serves(ctx context.Context, w *Wire, peer events.PeerAdded, id events.Direc
 		return err == nil
 	}
 	err = api.DirectoryStatus.Do(ctx, api.ToHost(w.Conn(), id), api.Nothing{})
+	// Only a timeout counts against the node. Any other error of the status request is ignored.
 	return fault.CodeOf(err) != fault.Timeout
 }

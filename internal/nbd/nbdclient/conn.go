@@ -87,7 +87,9 @@ func (c *Conn) MultiConn() bool { return c.params.flags&wire.FlagCanMultiConn !=
 // Close sends DISC, waits until the server has closed its side or ctx ends, and releases the connection. The server
 // first answers the calls in flight. By convention, it closes only when the acknowledged writes are durable.
 func (c *Conn) Close(ctx context.Context) error {
-	if ctx.Err() != nil { // servers treat a broken connection differently from a DISC, so avoid a race between the two
+	// If ctx has already ended, break the connection now. Otherwise AfterFunc would race with the DISC below, and servers
+	// treat a broken connection differently from a DISC.
+	if ctx.Err() != nil {
 		c.fail(context.Cause(ctx))
 	}
 	stop := context.AfterFunc(ctx, func() { c.fail(context.Cause(ctx)) })

@@ -72,6 +72,7 @@ func WholeSide(ctx context.Context, host Target, site, caller string) (SplitSide
 // again. The number of objects and the times of the writes need that scan, so they are taken from scanned. If the
 // journal has advanced since then, the time of its last entry serves as an upper bound for the last write.
 func WholeSideAfter(ctx context.Context, host Target, caller string, scanned SplitSide) (SplitSide, error) {
+	// Below: 1 leaves the list of tags out of the reply.
 	side, err := wholeSide(ctx, host, scanned.Site, HistoryRequest{Site: caller, Below: 1, Changed: true, Since: AfterAll})
 	bound := side.Writes
 	side.Objects = scanned.Objects

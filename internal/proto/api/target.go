@@ -144,7 +144,8 @@ func (r Retry) run(ctx context.Context, repeatable bool, send func(context.Conte
 			return nil
 		case !repeatable && errors.Is(err, rpc.ErrTaken): // it may have been executed
 			return err
-		case ctx.Err() != nil && previous != nil: // an attempt that was cut short explains nothing
+		case ctx.Err() != nil && previous != nil:
+			// The end of ctx has cut this attempt short, so the previous attempt's error says more about the cause.
 			return previous
 		case !r.mayPass(err), time.Now().After(deadline):
 			return err

@@ -35,6 +35,7 @@ func (s *Space) Add(more Space) {
 	s.TrashBytes += more.TrashBytes
 	s.JournalBytes += more.JournalBytes
 	s.OtherBytes += more.OtherBytes
+	// MarkBytes is left out, because it is a part of HistoryBytes.
 	s.UsedBytes = s.ImageBytes + s.SnapshotBytes + s.HistoryBytes + s.TrashBytes + s.JournalBytes + s.OtherBytes
 }
 

@@ -306,7 +306,9 @@ func (c *Client) applyNotice(n *events.Notice, version events.Position, requeste
 			c.Spoiled = false
 		}
 		c.evict(n.Image, version)
-	case events.RequestRefused: // a hold is spoiled by a refused write, and the client itself by a refused operation
+	case events.RequestRefused:
+		// A refused write names its image, and marks the hold on it as spoiled. A refused operation names no image, and
+		// marks the whole client.
 		c.Reason = n.Text
 		if n.Image == 0 {
 			c.Spoiled = true
@@ -337,7 +339,8 @@ func (c *Client) applyNotice(n *events.Notice, version events.Position, requeste
 // evict ends the client's holds on an image, or on all images if image is zero. It records each lost image in
 // c.EvictedFrom, with the version of the eviction.
 func (c *Client) evict(image events.ImageID, version events.Position) {
-	lost := []events.ImageID{image} // even without a hold, because the journal may have lost the hold
+	// A named image counts as lost even if the client has no hold on it here, because the journal may have lost the hold.
+	lost := []events.ImageID{image}
 	c.Holds = slices.DeleteFunc(c.Holds, func(h Hold) bool {
 		if image == 0 && h.Snapshot == 0 {
 			lost = append(lost, h.Image)
@@ -377,7 +380,8 @@ func (c *Client) setHold(h Hold) {
 	case h.Mode == events.Unheld:
 	case i < 0:
 		c.Holds = append(c.Holds, h)
-	case c.Holds[i].Mode >= events.Writing && h.Mode >= events.Writing: // the right is the same, with or without a lease
+	case c.Holds[i].Mode >= events.Writing && h.Mode >= events.Writing:
+		// The client keeps its right to write, and at most gains or loses a lease. So the rest of the hold stays.
 		c.Holds[i].Mode = h.Mode
 	default:
 		c.Holds[i] = h

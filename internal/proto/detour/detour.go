@@ -343,7 +343,8 @@ func (c *cluster) dial(s *server) (connected bool) {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.closed || nc.ConnectedClusterName() != c.name { // the address may have gone to another site
+	// The cluster's name is checked because a remembered address may now belong to a server of another site.
+	if c.closed || nc.ConnectedClusterName() != c.name {
 		nc.Close()
 		return false
 	}

@@ -46,8 +46,9 @@ func Directory(name string) string {
 	return name
 }
 
-// Keep returns the commands that make the site keep the primary of a directory, and replace the copies at the other
-// sites with its content. A site whose journal has lost its end (Lost) must reset that journal first.
+// Keep returns the commands that make one site the primary of a directory, and replace the copies at the other sites
+// with its content. The parameter keep is that site. A site whose journal has lost its end (Lost) must reset that
+// journal first.
 func Keep(name events.DirectoryName, keep Place, others ...Place) (steps Line) {
 	switch {
 	case keep.Lost:
@@ -68,12 +69,12 @@ func (p Place) reset(name events.DirectoryName) Step {
 	return p.Step("journal", "reset", "--keep", p.Site, p.NameOf(name))
 }
 
-// Resync returns the command with which the site at replaces its copy of a directory with the history of the site keep.
-// keep is empty if the primary is not known. The command preserves the discarded changes as conflict images, unless the
-// copy cannot be opened (at.Broken).
+// Resync returns the command with which a site replaces its copy of a directory with the primary's history. The
+// parameter at is the site that runs the command. keep names the primary's site, and is empty if that is not known. The
+// command preserves the discarded changes as conflict images, unless the copy cannot be opened (at.Broken).
 func Resync(name events.DirectoryName, at Place, keep string) Step {
 	words := []string{"mirror", "resync"}
-	if keep != "" && keep != at.Site { // a copy at its primary's site would reject the flag
+	if keep != "" && keep != at.Site { // the command refuses a --keep that names the site at which it runs
 		words = append(words, "--keep", keep)
 	}
 	if !at.Broken {

@@ -34,10 +34,10 @@ var (
 )
 
 // Redirect rewrites the tidemark commands in a text, so that they reach the right site when the reader pastes them. For
-// each command, it calls flags with the command's first word and the site that the command names. That place is zero
-// for the site that printed the text. flags returns the flags that address the site instead, quoted for a shell, or ""
-// to leave the command unchanged. Commands that need no running site, or that have a context or an address among their
-// arguments, are never changed.
+// each command, it calls the function flags with the command's first word, and with the site that the command names
+// (at). A zero at means the site that printed the text. The function returns the flags with which to address the site
+// instead, quoted for a shell, or "" to leave the command unchanged. Commands that need no running site, or that have a
+// context or an address among their arguments, are never changed.
 func Redirect(text string, flags func(command string, at Place) string) string {
 	var out strings.Builder
 	for strings.Contains(text, "tidemark ") {

@@ -106,8 +106,8 @@ func undelivered(err error) bool { return IsNoResponder(err) && !errors.Is(err, 
 func roundTrip(ctx context.Context, nc *nats.Conn, subject string, body []byte, o Options) ([]byte, error) {
 	opts := o.Exchange.options()
 	if len(opts) == 0 {
-		// The answer is one message, so the connection's shared inbox suffices. That saves a subscription, and [Caller]
-		// depends on it.
+		// The answer is one message, so the connection's shared inbox suffices. That saves a subscription. [Caller] also
+		// identifies the connection by that inbox's prefix.
 		msg, err := nc.RequestMsgWithContext(ctx, &nats.Msg{Subject: subject, Header: o.Header, Data: body})
 		if err != nil {
 			return nil, err
@@ -190,7 +190,7 @@ func CallEach[Reply any](ctx context.Context, nc *nats.Conn, subject string, req
 // noAnswerError returns the error for a request that got no answer.
 func noAnswerError(ctx context.Context, nc *nats.Conn, subject string, body []byte, err error) error {
 	switch {
-	case fault.CodeOf(err) == fault.Corrupt:
+	case fault.CodeOf(err) == fault.Corrupt: // an answer came, but it is malformed
 		return err
 	case fault.CodeOf(context.Cause(ctx)) == fault.Denied:
 		return context.Cause(ctx)

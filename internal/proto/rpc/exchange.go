@@ -70,7 +70,8 @@ func (x *exchange) next(ctx context.Context) (frame, error) {
 				err = x.sendControl(controlGo)
 			}
 		case frameReturned:
-			if x.pace != "" && x.pace == string(f.data) { // the member that got the go-ahead has stopped without it
+			// x.pace is the subject of the instance to which the go-ahead was sent. A return by any other is ignored.
+			if x.pace != "" && x.pace == string(f.data) {
 				x.begun = false
 				x.pace = ""
 				err = x.nc.PublishMsg(x.request)
@@ -150,7 +151,7 @@ func CallSeries(nc *nats.Conn, subject string, request any) (*Series, error) {
 	if err != nil {
 		return nil, fmt.Errorf("ask for %s: %w", subject, err)
 	}
-	return &Series{exchange: x, pending: 1}, nil // the first is sent without a request
+	return &Series{exchange: x, pending: 1}, nil // the series' first message comes without a call of Request
 }
 
 // Request requests one more message, in addition to the pending ones.
@@ -190,7 +191,7 @@ func (s *Series) KeepAlive(f func() error) error {
 		case err := <-done:
 			return err
 		case <-tick.C:
-			_ = s.exchange.remind() // the connection is gone, which Next will report
+			_ = s.exchange.remind() // an error means that the connection is gone, which Next will report
 		}
 	}
 }

@@ -58,6 +58,7 @@ func (o *Offered) Accept(ctx context.Context) (*Conn, error) {
 	var err error
 	select {
 	case conn := <-o.inMemory:
+		// This tells withdraw that the connection has been taken, and must not be closed.
 		o.inMemory = nil
 		o.stream.abandon()
 		return conn, nil
@@ -113,7 +114,8 @@ func (d Dialer) Dial(ctx context.Context, nc *nats.Conn, request func(inbox stri
 	}
 	stream.to = offer.Subject
 	c := newConn(stream)
-	c.Send(false, func(b []byte) []byte { return b }) // shows the owner that the client chose NATS
+	// Send an empty frame, whose arrival shows the owner that the client has chosen NATS.
+	c.Send(false, func(b []byte) []byte { return b })
 	return c, nil
 }
 
@@ -198,7 +200,8 @@ func (s *Socket) dial(ctx context.Context, server string) net.Conn {
 		return nil
 	}
 	if socket, ok := conn.(*net.UnixConn); ok {
-		_ = socket.SetWriteBuffer(sendBufferBytes) // the usual buffer is only slower
+		// If this fails, the socket keeps its default buffer, which works but is slower.
+		_ = socket.SetWriteBuffer(sendBufferBytes)
 	}
 	return conn
 }
@@ -208,7 +211,7 @@ func sendSecret(conn net.Conn, secret string) bool {
 	return err == nil
 }
 
-// receiveSecret reports whether the other end sends a secret in time.
+// receiveSecret reports whether the other end sends the given secret within handshakeTimeout.
 func receiveSecret(conn net.Conn, secret string) bool {
 	received := make([]byte, len(secret))
 	_ = conn.SetReadDeadline(time.Now().Add(handshakeTimeout)) // the read reports a closed connection

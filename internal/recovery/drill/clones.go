@@ -31,7 +31,7 @@ func (r *run) find(ctx context.Context) error {
 		return err
 	}
 	for _, d := range directories {
-		if d.DrillSince != 0 { // made with `clone`
+		if d.DrillSince != 0 { // d is itself the clone of a replica, so it is not drilled
 			continue
 		}
 		if d.Ended != nil {
@@ -130,7 +130,7 @@ func (r *run) cloneAll(ctx context.Context) {
 			return nil
 		})
 	}
-	_ = all.Wait() // each failure is with its guest
+	_ = all.Wait() // exclude has recorded each failure in its guest
 }
 
 // clone clones a guest's directory, and assesses the record that the clone has.

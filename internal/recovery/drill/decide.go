@@ -125,7 +125,8 @@ func placeFitting(demands []plan.Demand, free []uint64) (placed map[string]plan.
 		}
 	}
 
-	// Give each of the others the host with the most memory left, if that is enough.
+	// placeTogether does not find every way to fit. So give each of the other guests the host with the most memory left,
+	// if that is enough.
 	left := slices.Clone(free)
 	for _, d := range admitted {
 		left[placed[d.Guest].Host] -= d.Memory
@@ -136,7 +137,7 @@ func placeFitting(demands []plan.Demand, free []uint64) (placed map[string]plan.
 			misfits = append(misfits, misfit{Demand: d, host: host, left: left[host]})
 			continue
 		}
-		placed[d.Guest] = plan.Placement{Host: host} // Place does not find every way to fit
+		placed[d.Guest] = plan.Placement{Host: host}
 		left[host] -= d.Memory
 	}
 	return placed, misfits

@@ -22,7 +22,8 @@ func OfMove(cfg plan.Config, moved plan.Report, failure error) Report {
 		g := Guest{Result: result}
 		d, _ := lists.Find(moved.Directories, func(d failover.Outcome) bool { return d.Directory == result.Guest })
 		if point, restored := moved.RestoredTo[result.Guest]; restored {
-			moment := max(point.Time, cfg.At.Time) // an idle guest's last write is earlier
+			// An idle guest's last write (point.Time) precedes the requested time, but its data were still current then.
+			moment := max(point.Time, cfg.At.Time)
 			g.Data = &Data{Position: point.Position, LastWrite: point.Time.Time(), AgeSeconds: moved.Began.Sub(moment.Time()).Seconds()}
 		} else if d.Lost != nil && d.Lost.Known {
 			g.Data = &Data{Position: d.Position, AgeSeconds: max(d.Lost.AtRisk, d.Lost.Seconds)}

@@ -99,7 +99,8 @@ func (n isolatedNetwork) isTapOf(mac net.HardwareAddr) bool {
 
 // createNetwork creates an isolated network and its filter, for the guests with the given MAC addresses.
 func createNetwork(ctx context.Context, conn *hypervisor.Conn, o owner, macs []string) (n isolatedNetwork, err error) {
-	for range subnetAttemptsMax { // libvirt refuses a subnet that is in use
+	// The subnet is derived from the random ID. libvirt refuses a subnet that is in use, so each attempt has a new ID.
+	for range subnetAttemptsMax {
 		n = isolatedNetwork{id: o.newUUID(), macs: macs}
 		err = conn.CreateNetwork(ctx, n.xml())
 		if err == nil || errors.Is(err, hypervisor.ErrUnreachable) {

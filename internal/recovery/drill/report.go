@@ -120,7 +120,7 @@ func (r Report) ProblemNumber(text string) int {
 	return 1 + slices.IndexFunc(r.Problems, func(problem string) bool { return repeats(problem, text) })
 }
 
-// OtherProblems returns the problems that no guest has.
+// OtherProblems returns the drill's problems, without those that only repeat why one of its guests has failed.
 func (r Report) OtherProblems() []string {
 	others := slices.Clone(r.Problems)
 	for _, g := range r.Guests {

@@ -121,7 +121,9 @@ func (r *run) open(ctx context.Context) error {
 	r.report.Scope = p.Scope.String()
 	r.report.DataAge.TargetSeconds = p.Targets.DataAge.Seconds()
 	r.report.Recovery.TargetSeconds = p.Targets.RecoveryTime.Seconds()
-	if r.Moment != "" { // only the report drops the target; the plan's check still applies it to the replicas
+	// A drill of an earlier moment has old data on purpose, so the report drops the target for the data's age. The
+	// plan's check still applies that target to the replicas.
+	if r.Moment != "" {
 		r.report.waiveDataAge()
 	}
 	return siteErr

@@ -26,7 +26,9 @@ func (m *Move) describeSides(t *task, o *Outcome) {
 		o.Compared = t.namesakes
 		o.Namesake = true
 	case t.code != fault.SplitBrain: // there is nothing to choose
-	case t.overrules != nil: // the successor does not answer, so what was known of it is outdated
+	case t.overrules != nil:
+		// This site was replaced, and its successor does not answer. What was known of the successor's side is outdated,
+		// so that side is shown only as a primary that has not been replaced.
 		by := t.here.status.Replaced.By
 		o.Compared = &api.Split{Peer: by, Ours: t.here.unmeasured(m.site), Theirs: api.UnmeasuredSide(by, true, false)}
 		if own != nil {
@@ -34,8 +36,9 @@ func (m *Move) describeSides(t *task, o *Outcome) {
 		}
 	case t.rival != "": // two other sites are both primary
 		o.Compared = t.there.status.Split
-		// Unless the next case applies, the report advises a fail-back, which needs no choice or shows the sides itself.
-	case m.Back || m.usedHere: // a fail-back, or guests may use this site's side
+	case m.Back || m.usedHere:
+		// This is a fail-back, or guests may use this site's side. Any other split brain gets no sides here. The report
+		// then advises a fail-back, which either needs no choice or shows the sides itself.
 		o.Sides = own
 		o.Compared = cmp.Or(t.unshared, own)
 	}
@@ -136,7 +139,8 @@ func (m *Move) offerFailbackThere(splits []overview.Mirror, left *Remarks) {
 // with --keep. If the history to keep is at another site that takes no writes, a forced promotion there comes first.
 //
 // One fail-back of the whole scope is used only if --keep cannot affect the directories that were not chosen. That is
-// so if there are none, or if --keep names the other site, whose history a fail-back takes anyway.
+// so if all were chosen. It can also be so if --keep names the other site, because a fail-back takes that site's
+// history anyway.
 func (m *Move) keep(site string, chosen []*task) hints.Line {
 	var promotions, moves hints.Line
 	for _, t := range chosen {

@@ -79,7 +79,8 @@ func (m *Move) withoutShared(ctx context.Context, p *pair) *api.Split {
 	}
 	s := *p.here.status.Sides()
 	choices := overview.SplitChoices(&s)
-	// deduct reduces a side to what would really be lost. step is the step that would give that side up.
+	// deduct reduces a side's counts to what would really be lost. step is the action that would give that side up:
+	// Resync replaces this site's history, and Overrule replaces the other site's.
 	deduct := func(side *api.SplitSide, step Step) {
 		lost := m.lossOf(ctx, p, step)
 		side.Entries = lost.Entries

@@ -117,7 +117,9 @@ type Goal struct {
 
 // decide returns the next step that a directory needs to become primary at this site, or the obstacle that prevents it.
 func (g Goal) decide(p *pair) decision {
-	if g.abandoned[p.name] != "" { // --discard cancels a resync, whose request had chosen the peer's history
+	// --discard cancels this directory's running resync to free its space. The request for that resync had already
+	// chosen the peer's history, so the choice remains without --keep.
+	if g.abandoned[p.name] != "" {
 		g.Keep = cmp.Or(g.Keep, p.peer.Site)
 	}
 	d := g.decideByRoles(p)
@@ -331,7 +333,9 @@ func (g Goal) decidePrimary(p *pair) decision {
 		return decision{step: Done}
 	case g.Keep == "" && there.strayed() && !promotedOver(p): // that replica has only followed a third site, and has no writes of its own
 		return decision{step: Done}
-	case g.comesBack && g.Keep == "" && p.replacedThere(): // each site has replaced the other somewhere, and both would refuse
+	// This site has replaced the other for this directory, but was itself replaced for another directory of the scope.
+	// If this one were an obstacle, the fail-back of the scope would be refused at both sites.
+	case g.comesBack && g.Keep == "" && p.replacedThere():
 		return decision{step: Done}
 	case here.status.Split == nil && !p.replacedThere():
 		return because(Unknown, "site %s has a directory of this name that does not follow this one", p.peer.Site)
@@ -430,6 +434,7 @@ func whyInDoubt(s *api.Split) string {
 	case s == nil:
 		return "the histories have not been compared"
 	case s.PromotedOver == nil && slices.ContainsFunc(s.Theirs.Tags, forced):
+		// The promotion was forced, so PromotedOver is missing only because release 0.3.0 does not report it.
 		return "release 0.3.0 never can"
 	case s.PromotedOver == nil:
 		return "that promotion was not forced"
@@ -544,9 +549,11 @@ func (g Goal) decideReplacedSource(p *pair) decision {
 	d := because(Blocked, "site %s still counts as replaced by %s, and must take writes again before it can hand over",
 		at.Site, cmp.Or(by, "another site"))
 	switch {
+	// The successor follows the replaced site again, or this site is the successor and no third site has a copy.
 	case r.Followed, by == g.site && len(p.copies) == 1:
 		return d.try(at.Step("mirror", "promote", "--force", p.targetThere()))
-	case r.Silent, by == g.site: // a person has to choose
+	// A silent successor or a third site may still have the successor's writes. Only the operator can give them up.
+	case r.Silent, by == g.site:
 		return d.try(at.Step("status"))
 	}
 	return d.try(at.Step("failback", p.targetThere()))
@@ -610,7 +617,7 @@ func checkGateways(p *pair) decision {
 		i := slices.IndexFunc(c.RefusedSites, mayBeThisSite)
 		switch {
 		case i < 0 || len(c.Open) == 0:
-		case c.RefusedSites[i].Unreachable: // this site may just have started
+		case c.RefusedSites[i].Unreachable: // this site may just have started, so the move looks again later
 			return because(Unknown, "gateway %s cannot reach %s", c.Name, c.RefusedSites[i].URL)
 		default:
 			return because(Blocked, "gateway %s is not admitted at %s; give it a new token", c.Name, c.RefusedSites[i].URL).

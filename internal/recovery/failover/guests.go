@@ -18,9 +18,9 @@ type guests struct {
 
 // checkGateways returns the zero decision if no gateway prevents the switch of a directory to this site.
 //
-// If the caller (a recovery plan) stops the directory's guests, their gateways need not come to this site, so they are
-// no obstacle. After the catch-up, the guests are stopped, and the move waits for such a gateway instead, because the
-// other site needs a moment to learn that the images are closed.
+// If the caller (a recovery plan) stops the directory's guests, their gateways need not come to this site. So during
+// the catch-up such a gateway is no obstacle. After the catch-up, the guests are stopped, but the other site needs a
+// moment to learn that their images are closed. A gateway that it still reports then makes the move wait.
 func (g guests) checkGateways(p *pair) decision {
 	d := checkGateways(p)
 	switch {

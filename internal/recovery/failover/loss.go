@@ -25,7 +25,7 @@ func (m *Move) assessLosses(ctx context.Context) {
 			switch {
 			case t.step != Force:
 				t.assessed = m.lossOf(ctx, t.pair, t.step)
-			case !t.here.open(): // no host can ask the peers
+			case !t.here.open(): // the copy's host would ask the peers, but the copy is not open
 			case t.there.takesWrites() && t.peer.client != nil: // the better copy is known to be the primary there
 				var others admin.OtherCopies
 				others, errs[i] = m.Here.AskPeers(ctx, t.here.Directory)
@@ -40,6 +40,7 @@ func (m *Move) assessLosses(ctx context.Context) {
 	_ = group.Wait() // none returns an error
 	for i, t := range tasks {
 		if errs[i] != nil && len(m.peers) > 1 {
+			// Without the peers' answers, any of them may still take writes.
 			t.others.MayWrite = lists.Map(m.peers, func(p *peer) string { return p.Site })
 			m.notes.Add(t.name.String(), "whether another site has more is not known; a smaller scope leaves more time to ask")
 		}

@@ -44,6 +44,7 @@ func (m *Move) observeNamesakes(ctx context.Context) error {
 
 // namesakeSite returns the peer whose unrelated directory of the same name keeps a directory from moving, or nil.
 func (p *pair) namesakeSite() *peer {
+	// Without access to the peer, the histories cannot be compared. The status here may still report the namesake.
 	reported := p.peer.client == nil && p.there.primary() && slices.Contains(p.here.status.Namesakes, p.peer.Site)
 	switch {
 	case p.here.status.State == stateResync: // the resync may be replacing the directory here
@@ -89,7 +90,8 @@ func (m *Move) compareNamesakes(ctx context.Context) {
 			return cmp.Or(oursErr, theirsErr)
 		})
 	}
-	_ = group.Wait() // without an answer, a primary counts as in use by guests
+	// An error is safe to ignore: without a description, a primary is assumed to be in use by guests.
+	_ = group.Wait()
 }
 
 // unmeasured describes a copy of which only the role is known.
@@ -111,6 +113,7 @@ func (g Goal) namesakeSplit(p *pair) *api.Split {
 		n.Theirs = theirs.unmeasured(at.Site)
 	}
 	n.PeerAddress = api.PeerAddress{Site: at.Site, URL: at.URL, Pool: at.RemotePool}
+	// The directory here may be a replica of a primary at p.peer, while the namesake is at a third site.
 	followsPrimary := at != p.peer && !p.here.takesWrites() && p.there.takesWrites()
 	return overview.NamesakeSplit(p.name, n, p.namesakeOrder(), followsPrimary)
 }

@@ -144,7 +144,9 @@ func list(ctx context.Context, c *admin.Client, scope admin.Scope) listing {
 	l := listing{sides: map[string]side{}, disks: reports.Disks}
 	readAt := time.Now()
 	if b.Conn().ConnectedClusterName() != "" {
-		l.lacksServer, _ = b.LacksServer(ctx, len(reports.Disks)) // a host checks again before it gives up a journal
+		// Each running node reports one disk. An error is ignored, because a host makes the same check before it gives up
+		// a journal.
+		l.lacksServer, _ = b.LacksServer(ctx, len(reports.Disks))
 	}
 	full := fullLog(ctx, api.ToSite(b.Conn()), reports.Disks)
 
@@ -171,7 +173,7 @@ func fullLog(ctx context.Context, site api.Target, disks map[string]api.Disk) st
 			return ""
 		}
 	}
-	info, _ := api.LogInfo.Call(ctx, site, api.Nothing{}) // an external server does not reply
+	info, _ := api.LogInfo.Call(ctx, site, api.Nothing{}) // only an embedded NATS server replies, so an error is normal
 	return info.FullDisk
 }
 
@@ -192,7 +194,8 @@ func (m *Move) observe(ctx context.Context) error {
 	defer cancel()
 	var asking sync.WaitGroup
 	var err error
-	if !m.Force || m.theirs == nil { // a forced move waits for a dead site only once
+	// A forced move asks the peers only at the first call, so that it waits for a dead site only once.
+	if !m.Force || m.theirs == nil {
 		ctx, cancel := m.withPeerTimeout(ctx)
 		defer cancel()
 		m.theirs = make([]listing, len(m.peers))
@@ -293,7 +296,7 @@ func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, a
 
 	// Add what this site knows of its peers. For a peer without a client, that is the only source.
 	for _, row := range available.Directories {
-		if row.Directory == "" {
+		if row.Directory == "" { // such a row stands for a peer that does not answer
 			silent = "this site cannot reach site " + row.Site + " (" + row.Error + ")"
 		}
 		name, err := admin.ParseDirectory(row.Directory)
@@ -358,15 +361,16 @@ func (p *pair) rank(s *side) int {
 	return rankReplica
 }
 
-// consider records the copy s of the peer at. It makes s the pair's other side (p.there) if s matters more for the move
-// than the present other side. If the copy that is not chosen takes writes too, its site is recorded as the rival, a
-// second primary.
+// consider records s, the copy that the given peer has. It makes s the pair's other side (p.there) if s matters more
+// for the move than the present other side. If the copy that is not chosen takes writes too, its site is recorded as
+// the rival, a second primary.
 func (p *pair) consider(at *peer, s side) {
 	p.copies[at] = s
 	// If the other side so far is unrelated to the directory here, a primary is preferred to it, because the primary
 	// of a namesake matters more than its replica.
 	overNamesake := p.rank(&p.there) == rankUnrelated && s.primary() && !s.drill()
 	if p.rank(&s) > p.rank(&p.there) || overNamesake {
+		// After the swap, at and s are the peer and the copy that are not chosen.
 		p.peer, at = at, p.peer
 		p.there, s = s, p.there
 	}

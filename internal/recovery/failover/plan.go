@@ -89,6 +89,7 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 	}
 
 	// Promotions are urgent, and go ahead despite other obstacles, because guests are waiting for them.
+	// The argument true says that the report is a prediction, because the move has not run yet.
 	plan := Plan{Report: m.report(true), Steps: steps, Dangers: dangers, Urgent: len(m.at(Promote, Force)) > 0}
 	for _, c := range m.carries {
 		plan.addChores(c)
@@ -123,7 +124,9 @@ func (m *Move) lookUntilKnown(ctx context.Context) error {
 		if isRealFailover && len(m.at(Promote)) > 0 && len(m.at(Blocked)) == 0 { // the guests of a demoted directory wait
 			return nil
 		}
-		if progress && m.count(unknown) > 0 { // the long sync of one directory does not help a stalled one
+		// Progress restarts the timeout only while some step is unknown. Otherwise the long sync of one directory would
+		// keep a dry run waiting for another directory that is stalled.
+		if progress && m.count(unknown) > 0 {
 			since = time.Now()
 		}
 		m.Progress("checking", len(m.tasks)-m.count(unsure), len(m.tasks))
@@ -334,7 +337,7 @@ func (m *Move) obstacle() error {
 	return nil
 }
 
-// cause says why a directory is not primary here.
+// cause returns a code and a text that say why the move has not made a directory primary here.
 func (t *task) cause() (fault.Code, string) {
 	switch {
 	case t.err != nil && t.step != Blocked:

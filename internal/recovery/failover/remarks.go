@@ -37,7 +37,7 @@ func (r Remark) String() string {
 	return text
 }
 
-// With returns the remark with other commands.
+// With returns the remark with the given command lines in place of its own.
 func (r Remark) With(lines ...hints.Line) Remark {
 	r.Commands = nil
 	r.Lines = nil

@@ -56,7 +56,8 @@ func (m *Move) observeRemovals(ctx context.Context) {
 			continue
 		}
 		filter := api.SharedFilter{Pool: at.scopeOf(m.Scope).Pool, Removed: histories, Revived: true}
-		removals, _ := api.Removals(ctx, at.client, filter) // without a record, the directory is an obstacle
+		// An error can be ignored: without a record of its removal, a directory remains an obstacle to the move.
+		removals, _ := api.Removals(ctx, at.client, filter)
 		for i, p := range orphans {
 			_, hasCopy := p.copies[at]
 			replacement := cmp.Or(p.here.status.Replaced, &api.Replacement{}) // with an empty replacement, a removal at any time counts

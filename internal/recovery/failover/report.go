@@ -239,11 +239,13 @@ func (m *Move) report(planned bool) Report {
 			o.ConflictImages = lists.Map(t.here.status.Conflicts, func(c api.ConflictImage) string { return c.Image })
 			if t.moves {
 				// If this run has recorded no loss, an earlier run that was killed may still have given something up.
+				// --discard keeps no conflict images that would show such a loss.
 				mayHaveDiscarded := m.Discard && !slices.Contains(t.steps, Yield) && !slices.Contains(t.steps, Add)
 				nothingLost := !m.Force && !mayHaveDiscarded && !o.NewConflicts
 				o.Lost = cmp.Or(t.lost, &admin.Loss{Known: nothingLost})
 			}
-			if t.here.primary() { // otherwise the status here is from before the promotion
+			// The advice is based on the status here. If that does not show a primary yet, it is from before the promotion.
+			if t.here.primary() {
 				m.leaveForGuests(t, o, &r.Left)
 				m.leaveForSites(t, &r.Left)
 				m.leaveForThirdSites(t, &r.Left)
@@ -398,7 +400,9 @@ func (m *Move) leaveForSites(t *task, left *Remarks) {
 	// The replica there has diverged only by following a third site.
 	case t.there.strayed() && t.sent != Overrule:
 		m.leaveResync(t, t.peer, left)
-	case t.replacedThere() && m.comesBack: // a fail-back of the scope would undo this one
+		// This move is itself a fail-back. A fail-back of the whole scope at the other site would undo it, so the advice
+		// names only this directory.
+	case t.replacedThere() && m.comesBack:
 		left.Add(name, "site "+site+" has another history, and does not follow this site", t.peer.place().Step("failback", t.targetThere()))
 	case t.replacedThere() || (t.here.splitWith(site) && t.sent != Overrule):
 		left.Add(name, "site "+site+" has another history, and does not follow this site", back)

@@ -134,7 +134,8 @@ func (m *Move) checkSpace(sizes, freed map[*task]uint64) {
 			return known && overlap > spare
 		})
 		// The sizes are only estimates, so a resync that has really run out of space counts as tight too. Otherwise, the
-		// same resync could be planned again and again.
+		// same resync could be planned again and again. A directory with standbys is blocked once it is tight, so this
+		// applies to it only if exactly one resync is cancelled for its space (m.abandoned).
 		if t.here.resyncLacksSpace() && (len(t.here.nodes()) == 1 || len(m.abandoned) == 1) {
 			t.tight = true
 		}

@@ -166,8 +166,8 @@ func (m *Move) withPeerTimeout(ctx context.Context) (context.Context, context.Ca
 	return context.WithCancel(ctx)
 }
 
-// identify returns the site that a client leads to. If it fails, the client is closed. Connecting cannot be cancelled, so
-// a goroutine connects, and may close the client only after identify has returned.
+// identify asks which site the client c is connected to. If that fails, c is closed. Connecting cannot be cancelled, so
+// the request runs in a goroutine. After a timeout, that goroutine may close c later than identify returns.
 func (m *Move) identify(ctx context.Context, c *admin.Client) (api.Site, error) {
 	timeout := m.Timeout
 	if m.Force {
@@ -498,9 +498,11 @@ func unanswered(err error) bool {
 	return slices.Contains([]fault.Code{fault.Timeout, fault.NoQuorum, fault.Internal}, fault.CodeOf(err))
 }
 
-// record notes the outcome of a directory's step. taken is false if the step's requests were not sent. A refusal counts
-// towards attemptsMax, after which the move gives the directory up, unless the step is Promote or a promotion is under
-// way here. It returns true if the step has succeeded and differs from the last successful step.
+// record notes the outcome of a directory's step. taken is false if the step itself was not carried out. record returns
+// true if the step has succeeded and differs from the last successful step.
+//
+// An error that a site has returned counts as a failed attempt, and after attemptsMax of those the move gives the
+// directory up. Such errors are not counted if the step is Promote, or while a promotion is under way here.
 func (t *task) record(taken bool, err error) (progress bool) {
 	t.err = err
 	refused := err != nil && !unanswered(err)

@@ -37,12 +37,15 @@ func (m *Move) observeStandbys(ctx context.Context) {
 			continue
 		}
 		t := m.byPath[p.name.Path]
+		// The replica may have been resynced if it was not ready yet, and this move has sent a request for it or waited for
+		// it.
 		mayBeResynced := t != nil && !t.wasReady && (t.sent != "" || slices.Contains(t.steps, Wait))
 		if cluster.Outcome == events.OutcomeAgreed && !mayBeResynced {
 			continue
 		}
 		group.Go(func() error {
-			p.standbys.lacking = cluster.Quorum - 1 // the owner counts too
+			// The owner's copy is one member of the quorum, and standbys must supply the rest.
+			p.standbys.lacking = cluster.Quorum - 1
 			for _, n := range cluster.Nodes {
 				if p.standbys.lacking > 0 && n.Node != cluster.Owner && isRunningMaster(n) {
 					seat := events.SeatID{Directory: p.here.ID, Node: n.Node}
@@ -64,6 +67,7 @@ func (all *standbys) add(s *api.Status, owner events.Tag) {
 		all.lacking--
 	}
 	if s.Progress != nil {
+		// The sum mixes units, because it serves only to show that the copying advances.
 		all.copied += s.Progress.Bytes + s.Progress.Objects
 	}
 }

@@ -15,7 +15,7 @@ import (
 // example because the directory's present state calls for another step.
 func (m *Move) take(ctx context.Context, t *task) (taken bool, err error) {
 	if err := m.checkStep(t); err != nil {
-		t.attempts = attemptsMax // every round would decide the same
+		t.attempts = attemptsMax // give up, because a retry would choose the same forbidden step
 		return false, err
 	}
 	request, cancel := context.WithTimeout(ctx, m.requestTimeout())
@@ -118,7 +118,9 @@ func (m *Move) promote(ctx context.Context, t *task) (err error) {
 			return nil
 		}
 		at := here.status.Position.Position
-		if at > reached && here.status.Primary == "" { // while a primary still feeds the replica, it would advance for ever
+		// Progress restarts the timeout, but not while the replica has a primary. That primary's new writes could keep
+		// the replica advancing, and this loop running, for ever.
+		if at > reached && here.status.Primary == "" {
 			reached = at
 			since = time.Now()
 		}
@@ -143,7 +145,7 @@ func (m *Move) promoteOnce(ctx context.Context, name events.DirectoryName) (here
 	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout())
 	defer cancel()
 	if _, err = m.Here.Promote(ctx, name, false); err != nil {
-		here, _ = read(ctx, m.Here, name) // the refusal says more than a failure to read
+		here, _ = read(ctx, m.Here, name) // if this fails too, the promotion's error is the more useful one
 	}
 	if here.primary() && here.open() {
 		return here, nil

@@ -22,7 +22,8 @@ const thirdSiteTimeout = 3 * time.Second
 // Otherwise, the move would find that out only after it had demoted the primary. A third site gets thirdSiteTimeout to
 // open its copy.
 func (m *Move) checkThirdSites(ctx context.Context) {
-	if len(m.peers) < 2 || m.Force || len(m.at(Promote)) > 0 { // the guests of a demoted directory must not wait for this
+	// A directory at the step Promote is demoted already, so it has no primary. Its guests must not wait for this check.
+	if len(m.peers) < 2 || m.Force || len(m.at(Promote)) > 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/3) // the other checks need the rest of the time
@@ -35,7 +36,7 @@ func (m *Move) checkThirdSites(ctx context.Context) {
 			for {
 				copies, err := api.MirrorPeers.Call(ctx, m.Here, t.name)
 				d := t.decideThirdSites(copies)
-				if d.step == "" {
+				if d.step == "" { // no obstacle was found
 					return err
 				}
 				if time.Since(began) > thirdSiteTimeout || !wait.Sleep(ctx, roundInterval) {
@@ -53,15 +54,17 @@ func (m *Move) checkThirdSites(ctx context.Context) {
 // decideThirdSites returns an obstacle if a copy at a third site would prevent an orderly promotion of the directory
 // here, and otherwise the zero decision. copies describes the copies at all peers.
 func (t *task) decideThirdSites(copies []api.PeerCopy) decision {
+	// tag is the primary's newest tag, or zero if that is unknown because the move has no access to the primary's site.
+	// At the step Switch, the replica here follows that primary, so its tag can stand in.
 	tag := t.there.status.Position.Position.Tag()
-	if t.step == Switch { // the replica here has the primary's tag too, which helps without access to that site
+	if t.step == Switch {
 		tag = max(tag, t.here.status.Position.Position.Tag())
 	}
 	for _, c := range copies {
 		at := hints.Place{Site: c.Site, URL: c.URL, Pool: c.RemotePool}
 		status := at.Step("status")
 		switch {
-		case c.Other || c.Site == t.peer.Site: // a namesake, or no third site
+		case c.Other || c.Site == t.peer.Site: // a namesake, or the copy at the site from which the directory moves
 		case c.Error != "":
 			return because(Blocked, "site %s cannot say how far its copy has come, and a promotion needs that; repair or remove that replica", c.Site).
 				try(status)

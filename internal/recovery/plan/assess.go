@@ -117,7 +117,7 @@ func (a *assessment) checkSites() {
 		case slices.Contains(known, site):
 		case describesThisSite:
 			a.Warnings.Add("", text)
-		default: // it may be this site, misspelt
+		default: // the plan has no entry for this site, so the unknown name may be a misspelling of it
 			a.Problems.Add("", text)
 		}
 	}
@@ -137,7 +137,8 @@ func (a *assessment) checkSites() {
 	}
 }
 
-// checkNames looks for guests that the plan names and the site lacks.
+// checkNames adds a problem for each guest that the plan names and this site lacks. Unless the action is a fail-over or
+// a fail-back, it is also a problem if the site has no guest at all in the scope.
 func (a *assessment) checkNames() {
 	s := a.survey
 	missing := s.Plan.Missing(s.names(func(*member) bool { return true }))
@@ -172,7 +173,8 @@ func (a *assessment) checkGuest(g *member) {
 	switch {
 	case stored != "", reported != "" && !s.moves():
 		a.problem(g, "%s", LacksDisks(cmp.Or(stored, reported)))
-	case reported != "": // may be outdated; a planned move stores the definition and checks again
+	case reported != "":
+		// The host's report may be outdated. A planned move stores the definition and checks again, so this only warns.
 		a.Warnings.Add(name, "its host last reported that "+LacksDisks(reported))
 	}
 	if s.Plan.CheckOf(name, Failover).Agent && !g.needs.Agent && !s.Plan.KeepsOff(name) {
@@ -193,7 +195,8 @@ func (a *assessment) checkWithoutDefinition(g *member) {
 	case g.isGuest() || planStartsIt:
 		a.problem(g, "%v", g.err)
 	case s.Plan.IsVolume(g.name), isEmpty: // it need not have a guest
-	case !s.moves() && errors.Is(g.err, ErrNoDefinition): // it fails a drill, but is no reason to keep the other guests down
+	case !s.moves() && errors.Is(g.err, ErrNoDefinition):
+		// A missing definition fails a drill. In a real move it is only a warning, so that the other guests still start.
 		a.problem(g, "%v", g.err)
 	default:
 		a.Warnings.Add(name, "only the disks move: "+g.err.Error())

@@ -48,6 +48,7 @@ type Prospect struct {
 // Err sums up the problems.
 func (r Readiness) Err() error { return sumUp(r.Problems) }
 
+// sumUp returns an error with the first of the problems and the number of the others, or nil if there are none.
 func sumUp(problems failover.Remarks) error {
 	if len(problems) == 0 {
 		return nil
@@ -125,7 +126,7 @@ func (s *survey) check(ctx context.Context) (Readiness, error) {
 	}
 	members := lists.Map(slices.Collect(maps.Keys(s.copies)), s.newMember)
 	err := s.lookAt(ctx, members)
-	a := s.assess(true)
+	a := s.assess(true) // true: check all definitions, also those that a catch-up may still change
 	a.checkNetworkNames()
 	if s.Action != Drill {
 		a.forecastDrill(ctx)

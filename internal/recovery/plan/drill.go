@@ -37,6 +37,8 @@ type Dialer interface {
 	DialContext(ctx context.Context, network, address string) (net.Conn, error)
 }
 
+// dial connects to a TCP address of a guest. It uses the probe if that has its own way to the guest, as in a drill's
+// isolated network.
 func dial(ctx context.Context, probe Probe, address string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()

@@ -32,7 +32,9 @@ func (p *Plan) DrillCheck(guest string, d *definition.Definition) (Check, error)
 	case !c.Empty(), c.Waived(): // the plan has decided
 	case d.Agent && !c.WithoutAgent():
 		c.Agent = true
-	case port != "" && !p.Drill.Connects(d): // in an isolated network the real guest cannot answer
+	case port != "" && !p.Drill.Connects(d):
+		// The fail-over's port is usable only in an isolated network. Elsewhere the real guest could answer in place of
+		// the drill's copy.
 		withoutHost := port[strings.LastIndexByte(port, ':'):]
 		c = Check{Port: withoutHost, Timeout: c.Timeout}
 	default:

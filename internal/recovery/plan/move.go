@@ -105,6 +105,7 @@ func (m *Move) Check(ctx context.Context) (_ failover.Plan, _ Readiness, err err
 		if m.intended, err = m.directories.Check(ctx); err != nil {
 			return err
 		}
+		// A forced move does not catch up with the primary, so this assessment is its final one.
 		return m.reassess(ctx, m.Force)
 	})
 	if err != nil {
@@ -303,7 +304,8 @@ func (m *Move) withPlan(advice failover.Remarks) failover.Remarks {
 		lines := lists.Map(remark.Lines, func(line hints.Line) hints.Line { return lists.Map(line, add) })
 		advice[i] = remark.With(lines...)
 		if len(m.PeerHosts) == 0 {
-			advice[i].Text += " (run it on a machine of the site that takes over)" // where the plan's local URIs and hooks belong
+			// The plan's local URIs and hooks are meant for a machine of that site.
+			advice[i].Text += " (run it on a machine of the site that takes over)"
 		}
 	}
 	return advice
@@ -326,6 +328,7 @@ func (m *Move) unmoved() failover.Report {
 // lets the replicas here catch up. That may take hours, so it then checks the guests again. If the catch-up fails, its
 // report is stored in r.
 func (m *Move) prepare(ctx context.Context, r *failover.Report) error {
+	// An urgent move goes ahead despite an obstacle, because guests are waiting for it.
 	if m.intended.Err != nil && !m.intended.Urgent {
 		return m.intended.Err
 	}
@@ -387,6 +390,8 @@ func (m *Move) starter() Starter {
 // startAll starts at this site the guests whose directories are now primary here. Meanwhile, it restarts the other
 // guests that the move has stopped, at the hypervisors where they ran. It adds each guest's result to r.
 func (m *Move) startAll(ctx context.Context, r *Report) (err error) {
+	// comes reports whether a guest is to start here. Unless the move is forced, the guest must have stopped without an
+	// error, or have needed no stop.
 	comes := func(g *member) bool {
 		if !g.isGuest() || !outcomeOf(r.Report, g).IsPrimary() {
 			return false

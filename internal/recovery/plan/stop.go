@@ -55,6 +55,8 @@ func (m *Move) stopAll(ctx context.Context) (possiblyRunning []string) {
 
 	anyHostSilent := slices.ContainsFunc(m.hosts, func(h *host) bool { return !h.here && h.err != nil })
 	for _, g := range m.members {
+		// A guest that was not found running may still run at a hypervisor that the move has not seen. That is possible if
+		// one does not answer, or if none at another site has the guest's domain.
 		unseen := g.isGuest() && !m.mustStop(g) && (anyHostSilent || !g.seenAway())
 		failed := m.stops[g] != nil
 		switch {
@@ -94,7 +96,9 @@ func (m *Move) stopAt(ctx context.Context, g *member, i instance) error {
 		return err
 	}
 	at := location{g.source.site, name}
-	leftByEarlierMove := !i.Active && g.hasRunHere() // the guest has run here since, so this domain has nothing to store
+	// A domain that is off although the guest has since run here is out of date. Abandon stops it without writing its
+	// state to any site.
+	leftByEarlierMove := !i.Active && g.hasRunHere()
 	err = i.host.stop(ctx, at, guest.StopOptions{Timeout: m.Plan.StopTimeout, Abandon: m.Force || leftByEarlierMove})
 	if !errors.Is(err, guest.ErrStillRunning) || !m.Plan.PowerOff {
 		return err
@@ -103,14 +107,14 @@ func (m *Move) stopAt(ctx context.Context, g *member, i instance) error {
 	return i.host.stop(ctx, at, guest.StopOptions{Destroy: true})
 }
 
-// closeDisks tells the gateways that a guest whose power a forced move has cut will not reconnect. A qemu that has lost
-// its site cannot close its disks, and has to be killed. Its gateway would then keep the disks open for minutes, at
-// this site too, which would prevent the guest's start.
+// closeDisks tells the gateways that a guest will not reconnect, if a forced move has cut that guest's power. A qemu
+// that has lost its site cannot close its disks, and has to be killed. Its gateway would then keep the disks open for
+// minutes, at this site too, which would prevent the guest's start.
 func (m *Move) closeDisks(ctx context.Context, g *member) {
 	stopErr, toldToStop := m.stops[g]
 	powerWasCut := m.Force && toldToStop && stopErr == nil && m.mustStop(g)
 	if powerWasCut && !g.hasRunHere() {
-		// The start finds out whether a failure matters.
+		// An error is ignored. If the disks stay open, the guest's start, which follows, runs into that.
 		_ = m.Log.Do("close the disks", g.name.String(), func() error { return m.storage.clear(ctx, g.name, g.record) })
 	}
 }

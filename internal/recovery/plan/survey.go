@@ -213,7 +213,7 @@ func (s *survey) read(ctx context.Context, g *member) (err error) {
 		return err
 	case g.record.Phase == record.Released:
 		return fault.New(fault.NotFound, "its guest was released")
-	case !s.isCalled(g.name, g.record.Directory):
+	case !s.isCalled(g.name, g.record.Directory): // the record still names the directory that this one was cloned from
 		return fault.New(fault.NotFound, "a clone that has never been started")
 	}
 
@@ -223,7 +223,8 @@ func (s *survey) read(ctx context.Context, g *member) (err error) {
 		}
 	}
 	if s.Force && g.arrived && len(g.active()) == 0 {
-		g.users, _ = s.storage.users(ctx, g.here, g.record) // the start asks again, and nothing may hold up a forced move
+		// An error is ignored, because nothing may hold up a forced move. Starting the guest checks the users again.
+		g.users, _ = s.storage.users(ctx, g.here, g.record)
 	}
 	readAtOtherSite := g.source.site.Client != s.Here.Client
 	// A survivor runs at this site, on the very host that the other site's record permits.

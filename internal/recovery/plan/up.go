@@ -45,7 +45,8 @@ func (c Check) orAgent(hasChannel bool) Check {
 	return c
 }
 
-// or takes from a more general check what c does not say.
+// or completes c from a more general check. If c does not say how to check, the general check replaces it. In either
+// case, c's timeout applies if it has one, and otherwise the general timeout.
 func (c Check) or(general Check) Check {
 	timeout := cmp.Or(c.Timeout, general.Timeout)
 	if c.implicit() {

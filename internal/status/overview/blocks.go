@@ -35,7 +35,7 @@ func (row Row) RepairedInAll() uint64 {
 
 // blockWarnings reports the damaged images of the copy at a node, its lost files, and its failing disk.
 func (row Row) blockWarnings(node string, b api.BadBlocks) (found []Warning) {
-	// One warning covers all ranges of an image, which are adjacent.
+	// One warning covers all damaged ranges of an image. They follow each other in b.Unreadable.
 	for ranges := b.Unreadable; len(ranges) > 0; {
 		first := ranges[0]
 		n := slices.IndexFunc(ranges, func(u api.Unreadable) bool { return u.Image != first.Image })

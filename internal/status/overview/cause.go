@@ -181,7 +181,7 @@ func variant(w Warning) string {
 
 	// Only the words of the first step count, up to the first name of a directory or an image.
 	words := steps[0].Words
-	if steps[0].Host != "" { // its arguments name a guest
+	if steps[0].Host != "" { // a step at a hypervisor names a guest, which must not be part of the key
 		words = nil
 	}
 	isName := func(word string) bool { return word == w.Directory || strings.Contains(word, "/") }
@@ -302,7 +302,8 @@ func (g *grouping) reach(c *Cause) map[string]bool {
 	}
 
 	for name, row := range g.rows {
-		needsChoice := c.Condition == condition.PrimaryReplaced && len(row.Namesakes) > 0 // no fail-back ends a namesake
+		// A directory with a namesake would lack a replica even after a fail-back, so the replaced primary is not the cause.
+		needsChoice := c.Condition == condition.PrimaryReplaced && len(row.Namesakes) > 0
 		awaitsPeer := cutOff[row.Pool()] && row.Missing() && !needsChoice
 		awaitsNode := c.Condition == condition.NodeSilent && first.Subject == Named(row.mappedTo)
 		awaitsQuorum := c.Condition == condition.QuorumLost && first.Directory == ""

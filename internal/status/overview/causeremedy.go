@@ -31,7 +31,8 @@ func showAll() hints.Line { return hints.Line{hints.Here("status", "--all")} }
 // more information.
 func (g *grouping) remedy(c Cause, directories []string) hints.Remedy {
 	if move := g.moveRemedy(c, directories); len(move.Steps) > 0 {
-		move.Purpose = g.obstacleTo(nil) + move.Purpose // nil, because the purpose already mentions an unreachable site
+		// The purpose already mentions any unreachable site. Without steps, obstacleTo adds only a lost quorum.
+		move.Purpose = g.obstacleTo(nil) + move.Purpose
 		return move
 	}
 	first := c.Warnings[0]
@@ -207,7 +208,8 @@ func (g *grouping) moveCommand(site, verb string, moved, flags []string) (comman
 
 	listByName := len(scopes) > namesShown
 	if verb == "failback" {
-		// A tree would also fetch the other site's own guests, of which this one may have no replica and know nothing.
+		// The fail-back of a tree would also move the other site's own guests here. This site may have no replicas of
+		// them, and so cannot choose trees that leave them out. Directories with guests are therefore named singly.
 		fetchesGuests := site == "" && slices.ContainsFunc(moved, func(name string) bool { return g.rows[name].HasGuest() })
 		listByName = fetchesGuests || len(scopes) > len(enclosing(moved))
 	}
@@ -255,7 +257,9 @@ func (g *grouping) widened(warnings []Warning, directories []string) hints.Line 
 		// The resync of a tree skips the directories that need no resync.
 		spared := func(d api.Directory) bool { return g.rows[d.Name] == nil || g.rows[d.Name].needsNoResync() }
 		return forScopes(step, g.Map.exactly(directories, spared))
-	case step.Is("mirror resume"): // it affects only paused directories; the next status shows those that do not fit
+	case step.Is("mirror resume"):
+		// A resume affects only paused directories. If the scopes are too many, the first ones are offered now, and the
+		// next status offers the rest.
 		scopes := g.Map.exactly(directories, func(d api.Directory) bool { return !d.Paused })
 		return forScopes(step, scopes[:min(len(scopes), namesShown)])
 	case step.Is("mirror add", "mirror set", "mirror verify", "mirror promote "+anyDirectory,

@@ -202,7 +202,8 @@ type absence struct {
 func (a absence) hint(directory string, clients []api.KnownClient) (do hints.Advice) {
 	var commands hints.Line
 	for _, c := range clients {
-		if a.verb != "" { // without a client the command would affect other clients too
+		if a.verb != "" {
+			// The command names the client's ID, because without an ID it would affect other clients too.
 			commands = append(commands, hints.Here("client", a.verb, directory, c.ID.String()))
 			continue
 		}
@@ -224,7 +225,7 @@ func (a absence) hint(directory string, clients []api.KnownClient) (do hints.Adv
 // absenceOf returns the condition, description and remedies for a client that is away or evicted. A client counts as
 // superseded if other writers have taken over all the images that it has lost.
 func absenceOf(c api.KnownClient) absence {
-	// A forced fail-over may have lost the record that the client has left.
+	// A client may be listed as away although it runs: a forced fail-over may have lost the record of its departure.
 	const ifGone = "if it runs without these guests or is gone for good"
 	const acceptLoss = "stop them, and accept the loss before they start again"
 	hasWrites := c.Gap != nil || slices.ContainsFunc(c.Open, func(o api.OpenImage) bool { return o.Mode == events.Caching.String() })
@@ -257,7 +258,7 @@ func absenceOf(c api.KnownClient) absence {
 			repair: "start it", purpose: ifGone, verb: "evict",
 		}
 	case c.State == api.ClientDelayed && len(c.Open)+len(c.EvictedFrom) == 0:
-		// A client asks only once to leave. If that is lost, it stays away although it runs.
+		// A client announces its departure only once. If that request is lost, the client is listed as away although it runs.
 		return absence{
 			condition: condition.ClientAway, what: c.State + ", with nothing open",
 			purpose: "it may be running, and only its departure was not recorded", verb: "clear",

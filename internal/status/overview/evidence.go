@@ -52,7 +52,7 @@ func UncheckedOf(all []api.ReportedStatus) (u api.Unchecked) {
 		if slices.ContainsFunc(d.Backups, func(b api.LastBackup) bool { return b.Untried }) {
 			u.Backups = append(u.Backups, d.Name)
 		}
-		// A former host goes on reporting that the guest is off.
+		// Only a report from the guest's current hypervisor counts, because a former one keeps reporting the guest as off.
 		heard := slices.ContainsFunc(d.Guest.Reports, func(r api.GuestReport) bool { return r.Host == d.Guest.Host })
 		if d.Guest.Host != "" && !heard && d.Ended == nil {
 			u.Guests = append(u.Guests, d.Name)

@@ -72,6 +72,7 @@ func FetchOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
 	defer func() {
 		why := <-failure
 		m.Webhooks = hooks
+		// ErrTaken means that a notifier has accepted the request, so it runs and is merely slow.
 		m.NoNotifier = fault.CodeOf(why) == fault.Timeout && !errors.Is(why, rpc.ErrTaken)
 	}()
 

@@ -68,7 +68,8 @@ func (row Row) hypervisorWarnings() (found []Warning) {
 func (row Row) guestWarnings() (found []Warning) {
 	g := row.guest
 	start := hints.Here("guest", "start", row.Directory)
-	if row.Role != events.Master { // the start needs the site that the guest's host uses, so it must run at that host
+	// `guest start` must go to the site that the guest's host uses. A replica therefore advises running it at that host.
+	if row.Role != events.Master {
 		start.Host = g.Host
 	}
 	if g.Left != "" {
@@ -83,7 +84,8 @@ func (row Row) guestWarnings() (found []Warning) {
 		w := row.warning(condition.GuestUnwatched, do, "host %s does not report on its guest, which may be off, paused or unprotected", g.Host)
 		found = append(found, w.because(g.Host))
 	}
-	if row.contents != nil { // a node of release 0.4.0 sends only this
+	// A node of release 0.4.0 names the unprotected disks only in the directory's contents, and not in the guest's status.
+	if row.contents != nil {
 		g.Unprotected = cmp.Or(g.Unprotected, strings.ReplaceAll(row.contents.UnprotectedDisks, "`", "'"))
 	}
 	if g.Unprotected != "" {

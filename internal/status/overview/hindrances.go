@@ -173,7 +173,9 @@ func (m Map) hindranceWarning(c sharedCause, rows []Row) Warning {
 	}
 
 	message := fmt.Sprintf(shown.message, directoryNames(rows), quantity.Size(h.Bandwidth))
-	if disconnected && shown.condition != condition.CopySyncing { // a disconnection is worse, but no resync runs until the hindrance ends
+	// A disconnection is the worse problem, so it sets the condition. The message still names the hindrance, because no
+	// resync runs until that has ended.
+	if disconnected && shown.condition != condition.CopySyncing {
 		shown.condition = condition.ReplicaDisconnected
 		message += ", and it will need a resync"
 	}
@@ -198,7 +200,8 @@ func (m Map) hindranceAdvice(h api.Hindrance, site string, rows []Row) hints.Adv
 	doubled := quantity.Size(2 * h.Bandwidth)
 	switch h.Kind {
 	case api.HindrancePaused:
-		// The paused replicas of this site's primaries are all among the rows, and resuming any other changes nothing.
+		// One command for a whole tree does no harm to the other directories that are primary here. Their replicas are not
+		// paused, or they would be among the rows, so resuming them changes nothing.
 		return each("resume it", func(d api.Directory) bool { return d.Role == events.Master }, "mirror", "resume")
 	case api.HindranceMirroringOff:
 		return hints.Do("turn it on", at.Step("mirror", "enable", cmp.Or(at.Pool, pool)))
@@ -217,7 +220,8 @@ func (m Map) hindranceAdvice(h api.Hindrance, site string, rows []Row) hints.Adv
 		look := each("raise --journal-lag-bytes at the primary, or shorten the delay; see how much it holds back", sparesNone, "mirror", "status")
 		shorten := each("shorten it", sparesNone, "mirror", "set", "--delay", "AGE")
 		return slices.Concat(look, shorten)
-	case api.HindranceUnexplained: // the status of a release up to 0.5.0 says OK for a paused replica
+	case api.HindranceUnexplained:
+		// The advice is `mirror status`, because `status` of a release up to 0.5.0 says OK for a paused replica.
 		return hints.Do("see the state of its replicas at that site", at.Step("mirror", "status", cmp.Or(at.Pool, pool)))
 	default:
 		return hints.Do("see the cause and its remedy at that site", at.Step("status"))

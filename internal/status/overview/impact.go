@@ -141,7 +141,8 @@ func (row Row) guestState(noQuorum bool) GuestState {
 		notServed := byDisks.Activity <= Waiting || (byDisks.Activity == Unserved && !row.hasEnded())
 		switch {
 		case formerHost, state.Activity == Unreachable: // this report tells nothing
-		case state.Activity == Running && notServed: // the guest has not touched its disks since they stopped answering
+		case state.Activity == Running && notServed:
+			// The guest only seems well, because it has not touched its disks since they stopped answering.
 			return byDisks
 		default:
 			return state

@@ -31,7 +31,8 @@ func fetchServerReports(ctx context.Context, nc *nats.Conn) ([]api.DamagedBlocks
 	var mu sync.Mutex
 	for other := range detour.Others(ctx, nc) {
 		asking.Go(func() {
-			more, _ := api.LogDamaged.Call(ctx, other.Conn, api.Nothing{}) // the others report its absence
+			// An error is ignored. If a server does not answer, the reports of the other servers show that it is missing.
+			more, _ := api.LogDamaged.Call(ctx, other.Conn, api.Nothing{})
 			mu.Lock()
 			defer mu.Unlock()
 			for _, report := range more {
@@ -73,7 +74,9 @@ func isWhole(links map[string]api.Links) bool {
 // stopped. links has the view of each node that reported. If no node hears one of the pair, the warning adds that this
 // node may be down.
 func linkWarnings(links map[string]api.Links) (found []Warning) {
-	runs := map[string]bool{} // by node; false if it is only silent
+	// runs has the nodes to check. A node is true if it has reported or another node is linked to it. It is false if
+	// other nodes only list it as silent.
+	runs := map[string]bool{}
 	var stopped []string
 	for node, l := range links {
 		for _, other := range append([]string{node}, l.Linked...) {

@@ -13,8 +13,8 @@ import (
 const listedMax = 50
 
 // moveOf returns the command that makes a site the primary of scope, which is a directory or a tree. verb is "failover"
-// or "failback", and an empty site means this site. If the list only is not empty, the command is restricted to the
-// directories in it.
+// or "failback", and an empty site means this site. The parameter only lists the directories for the flag --only, and
+// is empty for the whole scope.
 func (m Map) moveOf(site, verb, scope string, only []string, flags ...string) hints.Step {
 	pool := ancestors(scope)[0]
 	at := m.placeOf(site, pool)

@@ -62,6 +62,7 @@ func (m Mirror) namesakeAt(self string, there hints.Place) Mirror {
 	n, compared := lists.Find(m.NamesakeSides, func(n api.Namesake) bool { return n.Site == there.Site })
 	if !compared {
 		n.PeerAddress = api.PeerAddress{Site: there.Site, URL: there.URL, Pool: there.Pool}
+		// Both sides are taken to be primaries. The last argument says whether that primary has been replaced.
 		n.Ours = api.UnmeasuredSide(self, true, m.Replaced != nil)
 		n.Theirs = api.UnmeasuredSide(there.Site, true, false)
 	}

@@ -105,7 +105,8 @@ func overrule(scope string) hints.Step { return hints.Here("mirror", "promote", 
 // the remedy's own command only shows something. If a third site has changes that this site lacks (r.MoreAt), that
 // command is the dry run of a fail-over to the third site.
 func (g *grouping) silentSuccessorRemedy(r *api.Replacement, replaced []string) hints.Remedy {
-	if r.MoreAt != nil { // what is primary here must stay out of a fail-over there
+	if r.MoreAt != nil {
+		// The scopes contain only replaced directories, so that the fail-over takes no directory that is still primary here.
 		preview := func(scope string) hints.Step {
 			pool, _, _ := strings.Cut(scope, "/")
 			return previewAt(g.Map.placeOf(r.MoreAt.Site, pool), scope)
@@ -130,13 +131,14 @@ func (m Mirror) wasTakenFrom(site string) bool { return m.lostSite == site || m.
 // whenBack leads up to the fail-back to a lost site.
 const whenBack = "if it never returns, pair a new site; when it is back, fail back"
 
-// lostSiteWarning reports a site that has not been heard since a forced fail-over replaced it. rows are the directories
-// that lack their replica there. The remedy is to fail back, once the site returns, the directories that were taken
-// from it.
+// lostSiteWarning reports a site that has been silent since a forced fail-over replaced it. rows are the directories
+// that lack their replica there. The remedy is to wait until the site returns, and then to fail back the directories
+// that were taken from it.
 func lostSiteWarning(site string, rows []Row, m Map) Warning {
 	lost := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return !r.wasTakenFrom(site) })
 	back := m.commandsAt(site, lost, "failback")
 	names := lists.Map(lost, func(r Row) string { return r.Directory })
+	// If no single directory or tree covers exactly these directories, and they are few, list them after --only.
 	if len(m.exactly(names, sparesNone)) > 1 && len(names) <= listedMax {
 		back = m.listedMoves(site, "failback", names)
 	}

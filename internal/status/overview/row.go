@@ -175,7 +175,8 @@ func (row Row) retentionWarnings() []Warning {
 	return nil
 }
 
-// jobWarnings reports the jobs that an error has paused, at the site where they can be resumed.
+// jobWarnings reports the jobs that an error has paused. It reports them only at the primary, where they can be
+// resumed.
 func (row Row) jobWarnings() []Warning {
 	var found []Warning
 	for _, j := range row.Jobs {
@@ -391,7 +392,7 @@ func (row Row) quarantineHint() hints.Advice {
 		return hints.Do("fix the cause; no replica has the image, so export what it shows, remove it, and import that or restore a backup",
 			hints.Here("image", "list", row.Directory))
 	}
-	// A primary refuses the resync. It is offered once this copy is a replica.
+	// A primary refuses a resync, so offer only the fail-over. Afterwards this copy is a replica, and gets the advice above.
 	return hints.Do("fix the cause; this copy can be rebuilt after a fail-over, so see its plan, then omit --dry-run",
 		Map{Peers: row.peers}.moveOf(replica.Site, "failover", hints.Directory(row.Directory), nil, "--dry-run"))
 }

@@ -58,7 +58,7 @@ func (row Row) backupWarnings() []Warning {
 	for _, b := range row.Backups {
 		first = cmp.Or(first, b.Diagnosis)
 		switch {
-		case b.Overdue && b.ID == "": // a repository that cannot be read may have some
+		case b.Overdue && b.ID == "": // the text says "known", because an unreadable repository may hold good backups
 			failing = append(failing, fmt.Sprintf("the backup of schedule %s is overdue (no good one is known): %s", b.Schedule, b.Error))
 		case b.Overdue:
 			failing = append(failing, fmt.Sprintf("the backup of schedule %s is overdue (last good one: %s): %s",
@@ -95,8 +95,8 @@ func (row Row) continuousWarnings() []Warning {
 	if len(failing) == 0 {
 		return nil
 	}
-	// The advice does not repeat a command of the error: `backup init` on a volume that is only unmounted would hide the real
-	// repository.
+	// The error may suggest `backup init`, but the advice does not repeat that. If the repository's volume is only
+	// unmounted, that command would create an empty repository in place of the real one.
 	do := hints.Do("remove the cause; it catches up by itself; see the schedules", hints.Here("schedule", "list", row.Directory))
 	return []Warning{row.warning(condition.BackupLagging, do, "%s", strings.Join(failing, "; "))}
 }
@@ -125,8 +125,8 @@ func (row Row) omissionWarnings() (found []Warning) {
 }
 
 // warnOfSchedules joins messages about a directory's failing schedules into one warning of condition c. It returns nil
-// if there are no messages. The remedies come from the parameter first, which is the first diagnosis that any of the
-// schedules has. If first is nil, they are read from the text of the first message.
+// if there are no messages. first is the diagnosis of the first schedule that has one, and supplies the remedies. If it
+// is nil, the remedies are the commands that messages[0] quotes.
 func (row Row) warnOfSchedules(c condition.Name, messages []string, first *hints.Diagnosis) []Warning {
 	if len(messages) == 0 {
 		return nil
@@ -137,7 +137,9 @@ func (row Row) warnOfSchedules(c condition.Name, messages []string, first *hints
 	switch {
 	case len(do) == 0:
 		do = hints.Do("remove the cause; it is tried again by itself; see the schedules", show)
-	case do[0].Steps.Runs("backup init"): // on a volume that is only unmounted, it would hide the real repository
+	case do[0].Steps.Runs("backup init"):
+		// The repository's volume may only be unmounted. `backup init` would then create an empty repository in place of
+		// the real one, so it is offered only as the second choice.
 		do = hints.Do("mount the repository or correct its url; it is tried again by itself", show).
 			Or("if it never existed or is gone for good", do[0].Steps...)
 	}

@@ -56,7 +56,8 @@ func (c sharedCause) condition() condition.Name {
 // sharedCauses returns the problems of a directory that other directories may have too, because the fault is at another
 // site or concerns the pool. Examples are a silent site, a lagging replica, and the lack of any replica or primary.
 func (m Mirror) sharedCauses() (all []sharedCause) {
-	if m.State == SplitBrain || m.Replaced != nil { // that explains why the other site does not follow
+	// A split brain or a replaced primary already explains why the other site does not follow.
+	if m.State == SplitBrain || m.Replaced != nil {
 		return nil
 	}
 	if m.Outage != nil {
@@ -220,10 +221,10 @@ const (
 	helloIntervalMax = 90 * time.Second
 )
 
-// hasAnswered reports whether a site is known to run, although its replicas have been silent from the time since on.
-// The evidence is the hello, a request that sites send each other about once a minute. The site must have answered this
-// site's last hello, or have sent a hello recently. A site that only receives gets no hellos, so only its own can
-// count.
+// hasAnswered reports whether a site is known to run, although its replicas are silent. since is when their silence
+// began. The evidence is the hello, a request that sites send each other about once a minute. The site must have
+// answered this site's last hello, or have sent a hello recently. A site that only receives gets no hellos, so only the
+// hellos that it sends can count.
 func hasAnswered(contacts api.Contacts, site string, since events.Instant, now time.Time) bool {
 	if now.Sub(since.Time()) <= reachAgeMax { // the last hello may be from before the silence
 		return false
@@ -235,9 +236,9 @@ func hasAnswered(contacts api.Contacts, site string, since events.Instant, now t
 	})
 }
 
-// lastContact returns the time of the latest contact with a site, from the silence of its replicas and from seen, which
-// is another known contact or zero. If there has been no contact, it returns the time at which this site began to wait,
-// and exact is false.
+// lastContact returns the time of the latest contact with a site. It derives one time from each replica's silence, and
+// also considers the parameter seen, a contact that the caller knows of, or zero. If there has been no contact, it
+// returns the time at which this site began to wait, and exact is false.
 func lastContact(seen events.Instant, replicas []api.Replica, now time.Time) (_ events.Instant, exact bool) {
 	awaited := events.InstantOf(now)
 	for _, r := range replicas {
@@ -259,10 +260,11 @@ func takeOverCommands(site string, rows []Row, pools []api.Pool) (commands hints
 	replicas := map[string][]string{} // by pool: the directories to promote
 	covered := map[string]int{}       // by pool: those, and the primaries here, which a fail-over leaves as they are
 	for _, row := range rows {
-		if row.Outage == nil {
+		if row.Outage == nil { // a primary here, because only a replica has an outage
 			covered[row.Pool()]++
 			continue
 		}
+		// A replica is left out if it sees the site only through a relay, because the fault may then be the relay's.
 		ofThatSite := site != "" && (row.Primary == site || row.Demoted)
 		if ofThatSite && row.Outage.Relay == "" && !row.Unpromotable {
 			covered[row.Pool()]++
@@ -281,7 +283,7 @@ func takeOverCommands(site string, rows []Row, pools []api.Pool) (commands hints
 			continue
 		default:
 			if root := slices.Index(targets, p.Pool); root >= 0 {
-				targets[root] += "/" // its name alone means the whole pool
+				targets[root] += "/" // names only the pool's root directory; without the slash it would be the whole pool
 			}
 		}
 		for _, target := range targets {
@@ -329,9 +331,10 @@ func sharedWith(site string, all []Row) func(api.Directory) bool {
 	return func(d api.Directory) bool { return shared[d.Name] || d.Ended != nil }
 }
 
-// commandsSparing returns the commands that run words at a site for each directory in rows. If the directories are too
-// many for one line, it returns a single command for a tree, provided that the command would change nothing else in the
-// tree. spares reports whether the command leaves a directory unchanged.
+// commandsSparing returns one command for each directory in rows, to be run at a site. words is the command without its
+// directory, such as "mirror", "add". If the directories are too many for one line, it returns a single command for a
+// tree, provided that the command would change nothing else in the tree. spares reports whether the command leaves a
+// directory unchanged.
 func (m Map) commandsSparing(site string, rows []Row, spares func(api.Directory) bool, words ...string) hints.Line {
 	scopes := lists.Map(rows, func(row Row) string { return row.Directory })
 	if trees := m.exactly(scopes, spares); len(scopes) > namesShown && len(trees) == 1 {

@@ -47,10 +47,10 @@ func SidesFor(s *api.Split, keep string) (kept, givenUp api.SplitSide) {
 	return s.Theirs, s.Ours
 }
 
-// SparingUse returns a copy of the split brain s that does not advise giving up a side that guests use. If only the
-// side that the first choice gives up is in use, the two choices are swapped. The new first choice is advised only if
-// it loses no changes. In the other cases of doubt, s.Keep becomes empty, so that neither side is advised, and s.Why
-// says why.
+// SparingUse returns a copy of the split brain s that does not advise giving up a side that guests use. It looks at the
+// side that the first choice would give up. If only that side is in use, the two choices are swapped, and the new first
+// choice is advised if it loses no changes. Neither side is advised if it would lose changes, if both sides are in use,
+// or if the users of that side are unknown. s.Keep is then empty, and s.Why says why.
 func SparingUse(s api.Split) *api.Split {
 	choices := SplitChoices(&s)
 	if len(choices) < 2 {

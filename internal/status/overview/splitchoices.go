@@ -15,7 +15,7 @@ import (
 // Splits are the directories of one pool that are in a split brain with one site.
 type Splits []Mirror
 
-// SplitsOf groups the split brains among some directories.
+// SplitsOf returns the directories that have a split brain, in one group for each pool and pair of sites.
 func SplitsOf(all []Mirror) (groups []Splits) {
 	for _, m := range all {
 		if m.Split == nil {

@@ -31,7 +31,7 @@ func FetchSurvey(ctx context.Context, nc *nats.Conn, all bool) (s Survey, err er
 		return Survey{}, err
 	}
 
-	// The details are fetched beside the rows. The deferred function completes a survey of either kind.
+	// The details are fetched concurrently with the rows. The deferred function adds them to a brief or a full survey.
 	details := make(chan Details, 1)
 	go func() { details <- FetchDetails(ctx, nc, reportTimeout) }()
 	defer func() {
@@ -80,6 +80,7 @@ func (s Survey) outages() map[string]api.Outage {
 		}
 	}
 	for _, row := range s.Rows {
+		// An outage that is seen only through a relaying site is left out: that site may itself have stopped following.
 		if o := row.Outage; o != nil && o.Site != "" && o.Relay == "" {
 			all[o.Site] = *o
 		}

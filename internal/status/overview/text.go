@@ -33,7 +33,8 @@ func LagText(l api.Lag) string {
 	return line
 }
 
-// pace formats a rate and the remaining time.
+// pace formats a rate in bytes per second, and the seconds that are left. Each part begins with a comma, so that it can
+// be appended to a line. A rate below one, or a time of zero, is left out.
 func pace(rate, left float64) (text string) {
 	if rate >= 1 {
 		text = ", " + quantity.Size(uint64(rate)) + "/s"

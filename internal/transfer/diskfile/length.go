@@ -178,7 +178,8 @@ func (l *lengthCheck) vhdx() {
 		return
 	}
 
-	// After the entries of every run blocks, the block table has one extra entry, for the sector bitmap of those blocks.
+	// The blocks form groups, and run is the number of blocks in a group. After the entries of each group, the block table
+	// has one extra entry, for the group's sector bitmap.
 	run := bytesPerBitmap / disk.unit
 	bitmaps := disk.tables(run) - 1 // the number of extra entries that lie between entries of blocks
 	for i, entry := range l.table(tableAt, disk.pieces()+bitmaps, 8) {
@@ -205,7 +206,8 @@ func (l *lengthCheck) qed() {
 		}
 		for _, l2 := range l.table(l1.le64(0), min(entries, disk.pieces()-i*entries), 8) {
 			if at := l2.le64(0); at > zeroCluster {
-				l.need("data", at, disk.unit) // qemu ignores a part of a cluster at the end of the file
+				// The whole cluster is needed, because qemu ignores an incomplete cluster at the end of the file.
+				l.need("data", at, disk.unit)
 			}
 		}
 	}

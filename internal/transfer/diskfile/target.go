@@ -168,7 +168,8 @@ func (t *Target) use(w io.Writer) error {
 		return nil
 	}
 	t.file = f
-	if at, err := f.Seek(0, io.SeekCurrent); err != nil || at > 0 { // another program has written the start of stdout
+	// If another program has written the start of stdout, the file's offsets are not the disk's. No holes are made then.
+	if at, err := f.Seek(0, io.SeekCurrent); err != nil || at > 0 {
 		return err
 	}
 	if info.Mode().IsRegular() {
@@ -328,6 +329,6 @@ func (t *Target) Close() {
 		_ = t.owned.Close() // Commit has synced all that counts
 	}
 	if t.path != "" {
-		_ = os.Remove(t.file.Name()) // its name shows that it is not complete
+		_ = os.Remove(t.file.Name()) // if the file stays, its temporary name shows that it is not complete
 	}
 }

@@ -117,7 +117,7 @@ func (e *exporter) keepSnapshot(ctx context.Context, r api.SnapRequest) (stop fu
 	keep := func() {
 		ctx, cancel := context.WithTimeout(ctx, api.SnapKeepInterval)
 		defer cancel()
-		_ = api.SnapKeep.Do(ctx, e.Site.HostOnce(e.directory), r) // the next one makes up for it
+		_ = api.SnapKeep.Do(ctx, e.Site.HostOnce(e.directory), r) // the next message makes up for one that fails
 	}
 	keep()
 	var keeping sync.WaitGroup

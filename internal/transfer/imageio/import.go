@@ -101,7 +101,7 @@ func (i *importer) inspect(ctx context.Context, o ImportOptions) (size uint64, e
 	case diskfile.Raw:
 	default:
 		if i.source.Size() == 0 { // a pipe, which the conversion first stores in a file
-			if err := i.checkNameIsFree(ctx); err != nil { // before a whole download is stored
+			if err := i.checkNameIsFree(ctx); err != nil { // fail now, and not after the whole pipe has been stored
 				return 0, err
 			}
 			i.Progress.Begin("reading " + i.source.String())
@@ -177,7 +177,9 @@ func (i *importer) runAsClient(ctx context.Context, r api.ImageCreateRequest) (e
 	ctx, cancel := i.cleanupContext(ctx, err)
 	defer cancel()
 	undoErr := i.undo(ctx, err)
-	if i.link != nil && undoErr == nil { // otherwise the client stays, so that the next import may remove the image
+	// If the incomplete image may remain, the link is not closed, so the owner keeps its record of this client. That
+	// record proves to the next import that the image is a leftover, which it may remove.
+	if i.link != nil && undoErr == nil {
 		i.link.Close()
 	}
 	_ = client.Close(ctx) // what it has not delivered belongs to an import that has failed
@@ -276,7 +278,7 @@ func (i *importer) fill(ctx context.Context) (length uint64, err error) {
 // fillThroughJournal writes the disk to the new image with ordinary, journaled writes, and returns the disk's length
 // once all of them are durable. After a failure, it drops the writes that have not reached the owner yet.
 func (i *importer) fillThroughJournal(ctx context.Context) (length uint64, err error) {
-	image, err := i.link.Open(ctx, reference(i.image), "", false)
+	image, err := i.link.Open(ctx, reference(i.image), "", false) // the image itself, not a snapshot, and writable
 	if err != nil {
 		return 0, err
 	}
@@ -321,7 +323,7 @@ func (i *importer) copy(ctx context.Context, to nbd.Device) (uint64, error) {
 				return err
 			}
 		}
-		to.Write(ctx, p, off, false, func(error) {})
+		to.Write(ctx, p, off, false, func(error) {}) // without FUA; the device reports a failure to copy's caller
 		return ctx.Err()
 	}
 	return i.source.Copy(ctx, write, advanced)

@@ -54,9 +54,9 @@ func (i *importer) killedImports(ctx context.Context) ([]api.KnownClient, error)
 	}
 }
 
-// removeLeftovers removes what killed imports of this image have left: their clients, and the incomplete image under
-// its temporary name. Only such a client proves that the image is a leftover and not the user's own. So the clients are
-// cleared last, and the proof survives an interruption.
+// removeLeftovers removes what killed imports of this image have left: the owner's records of their clients (killed),
+// and the incomplete image under its temporary name. Only such a record proves that the image is a leftover and not the
+// user's own. So the records are cleared last, and the proof survives an interruption.
 func (i *importer) removeLeftovers(ctx context.Context, killed []api.KnownClient) error {
 	for _, c := range killed {
 		if err := i.dismissClient(ctx, api.ClientEvict, c.ID); err != nil { // it may hold the image
@@ -102,7 +102,8 @@ func (i *importer) dismissClient(
 // returns an error if an incomplete image may remain.
 func (i *importer) undo(ctx context.Context, cause error) error {
 	switch {
-	case i.stage == creating && mayPass(cause): // the image may exist, or appear yet
+	case i.stage == creating && mayPass(cause):
+		// After a temporary error such as a timeout, the creation may have succeeded, or may still take effect.
 		return cause
 	case i.stage == created && cause != nil:
 		return i.removeImage(ctx, i.image.ID)
@@ -158,7 +159,8 @@ func NewClientFolder() (folder string, remove func(), err error) {
 			continue
 		}
 		old := filepath.Join(os.TempDir(), e.Name())
-		if files, _ := os.ReadDir(old); len(files) == 0 { // it is new, or another user's
+		// An empty folder may be new and not locked yet. Another user's folder cannot be read, and looks empty too.
+		if files, _ := os.ReadDir(old); len(files) == 0 {
 			continue
 		}
 		if lock, err := lockFolder(old); err == nil { // its import has ended

@@ -43,7 +43,8 @@ func (s *Session) openStream(ctx context.Context, name events.DirectoryName) (st
 	return j, err
 }
 
-// read calls f for every message, in order. It returns a [*bus.GapError] if messages are missing.
+// read calls f for every message, in order. It returns a [*bus.GapError] if messages are missing, and a timeout error
+// if no message arrives for j.timeout.
 func (j stream) read(parent context.Context, f func(bus.Message) error) error {
 	ctx, cancel := context.WithCancel(parent)
 	defer cancel()
@@ -73,6 +74,7 @@ func (j stream) readAcrossGaps(ctx context.Context, missing func(first, last uin
 		if err != nil {
 			return err
 		}
+		// The gap comes from a trim if the stream now begins after it.
 		missing(gap.Want, gap.Got-1, now.First >= gap.Got)
 		j.state.First = gap.Got
 	}
@@ -154,7 +156,8 @@ func NewSession(console Console, out, details io.Writer, client *admin.Client, t
 	return &Session{console: console, out: out, details: details, client: client, timeout: timeout}
 }
 
-// resolve returns the directory and the name of a journal's stream, without its state.
+// resolve looks a directory up, and returns the stream of its journal. The stream's state and timeout are not filled
+// in.
 func (s *Session) resolve(ctx context.Context, name events.DirectoryName) (stream, error) {
 	d, err := s.client.Resolve(ctx, name)
 	if err != nil {
@@ -371,8 +374,9 @@ type formerJournal struct {
 	stream
 }
 
-// findKept returns the former journal whose name is kept, from among those that were kept when the directory's journal
-// was reset. It also returns all later journals, oldest first, ending with the current journal j.
+// findKept returns one of the former journals, which were preserved when the directory's journal was reset. The
+// parameter kept is that journal's name. findKept also returns all later journals, oldest first, ending with the
+// current journal j.
 func (j stream) findKept(ctx context.Context, name events.DirectoryName, kept string) (former stream, later []stream, err error) {
 	all, _, err := j.keptJournals(ctx, name)
 	if err != nil {

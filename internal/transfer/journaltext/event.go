@@ -110,7 +110,8 @@ func (o *object) addEvent(e events.Event, how detail) {
 			o.add(name, inner)
 		default:
 			if list := v.Field(i); list.Kind() == reflect.Slice && list.IsNil() {
-				field = []any{} // null is read as missing
+				// Write a nil list as [], because the parser takes null for a missing member.
+				field = []any{}
 			}
 			o.add(name, field)
 		}

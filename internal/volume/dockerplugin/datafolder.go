@@ -42,7 +42,7 @@ func makeDataFolder(path string, docker net.Conn) error {
 	}
 
 	root := containersRoot(engineFolder(docker))
-	if root == (owner{}) {
+	if root == (owner{}) { // Docker does not remap users, so the folder stays with the host's root
 		return nil
 	}
 	if err := os.Lchown(path, root.uid, root.gid); !errors.Is(err, syscall.EROFS) {

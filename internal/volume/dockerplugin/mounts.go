@@ -194,7 +194,7 @@ func bindMounts() (map[uint64]bool, error) {
 		if _, err := strconv.Atoi(e.Name()); err != nil { // it is no process
 			continue
 		}
-		// Errors say that the process has ended.
+		// An error here or from ReadMounts means that the process has ended, so it is skipped.
 		namespace, err := os.Readlink(filepath.Join("/proc", e.Name(), "ns/mnt"))
 		if err != nil || seen[namespace] {
 			continue
@@ -220,7 +220,7 @@ func (p *Plugin) sweep(ctx context.Context) {
 	bound := sync.OnceValues(bindMounts)
 	ctx, cancel := context.WithTimeout(ctx, startTimeout/2)
 	defer cancel()
-	devices, _ := p.cfg.Devices.List(ctx) // a release reports the error
+	devices, _ := p.cfg.Devices.List(ctx) // if the devices cannot be reached, releaseIfUnused reports that below
 	for _, e := range entries {
 		id, ok := volume.OwnID(p.cfg.Pool, e.Name())
 		if !ok || !e.IsDir() || ctx.Err() != nil {

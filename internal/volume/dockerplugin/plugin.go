@@ -112,7 +112,8 @@ func (p *Plugin) remove(ctx context.Context, r request) (reply, error) {
 	if err != nil {
 		return reply{}, err
 	}
-	// Docker checks this too, but not for containers whose volume it could not get when it started.
+	// Docker also refuses to remove a volume that a container refers to. But it overlooks a container if the Get request for
+	// the volume failed when the daemon started.
 	if container := containerWith(engineFolder(r.conn), r.Name); container != "" {
 		return reply{}, fault.New(fault.Busy, "volume %s is in use by the container %.12s", id, container)
 	}

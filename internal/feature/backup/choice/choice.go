@@ -218,7 +218,7 @@ func (all backups) continuedElsewhere(old repo.Backup) bool {
 		}
 	}
 	return slices.ContainsFunc(all, func(b repo.Backup) bool {
-		// Of two backups of one snapshot, either will do.
+		// Two backups at the same position continue each other. The higher ID counts as the later, so that one of them remains.
 		later := covering[b.ID] && (b.Position > old.Position || b.ID > old.ID)
 		return b.SiteUUID() != old.SiteUUID() && (later || covering[b.RestoredFrom])
 	})

@@ -29,7 +29,9 @@ func SameDirectory(a, b repo.Backup) bool {
 // history lacks old.
 func (all backups) continuesWithoutClaims(b, old repo.Backup) bool {
 	if b.Writer == old.Writer || b.Position.Tag() == old.Position.Tag() {
-		return b.Time >= old.Time // or a site has gone back to an archive, and used the position again
+		// b's position is not before old's. If b is the older all the same, a site has gone back to an archive, and has used
+		// those positions again for other entries.
+		return b.Time >= old.Time
 	}
 	series := old.Scheduled.Series
 	if b.Scheduled.Series != series {

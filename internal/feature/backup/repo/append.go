@@ -188,8 +188,8 @@ func (p *packer) store(outer context.Context, packs iter.Seq[[]piece], read func
 		names = append(names, name)
 	}
 
-	// After a failure no index will name the packs, and each attempt at a large segment would leave as many again. Packs
-	// that are not deleted here are removed with the base.
+	// After a failure no index will name the packs. Delete them if there are several, or each failed attempt at a large
+	// segment would add more unused packs. Packs that stay are removed with the continuous backup's base.
 	err = cmp.Or(uploads.Wait(), err)
 	if err != nil && len(names) > 1 {
 		_ = p.deleteAll(outer, lists.Map(names, func(name string) string { return p.prefix + name }))

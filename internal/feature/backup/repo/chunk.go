@@ -109,7 +109,8 @@ func (r *Repository) listChunks(ctx context.Context, prefix string, each func(c 
 	return r.storage.List(ctx, prefix, func(name string) { ifChunk(name, false) })
 }
 
-// listShards calls each with the chunks of the shards that match. It lists in parallel, but calls each for one chunk at a time.
+// listShards lists the shards (groups of chunks, by hash) for which match returns true, and passes every chunk in them
+// to the callback each. The shards are listed in parallel, but the callback runs for one chunk at a time.
 func (r *Repository) listShards(ctx context.Context, match func(shard int) bool, each func(c chunkName, archived bool)) error {
 	var prefixes []string
 	for shard := range shards {
@@ -171,7 +172,8 @@ func (r *Repository) getChecked(ctx context.Context, c chunkName, buffer []byte)
 func (r *Repository) getChunk(ctx context.Context, c chunkName, buffer []byte, onDamage func(chunkName)) ([]byte, error) {
 	get := func(c chunkName) ([]byte, error) {
 		content, err := r.getChecked(ctx, c, buffer)
-		if errors.Is(err, errDamaged) || errors.Is(err, ErrArchived) { // a listing does not show every kind of archive
+		// An archived object is reported too, because a backup cannot always tell from a listing that it is archived.
+		if errors.Is(err, errDamaged) || errors.Is(err, ErrArchived) {
 			onDamage(c)
 		}
 		return content, err
@@ -187,7 +189,9 @@ func (r *Repository) getChunk(ctx context.Context, c chunkName, buffer []byte, o
 	}
 	for _, other := range others {
 		if other == c {
-			onDamage(c) // if it is missing, backups would still trust the listing
+			// The storage lists c, although c could not be read. Report it, or later backups would trust the listing and
+			// reuse c.
+			onDamage(c)
 			continue
 		}
 		if content, err := get(other); !IsLost(err) {
@@ -210,8 +214,9 @@ func (r *Repository) putRecord(ctx context.Context, folder string, chunks []chun
 	return name, err
 }
 
-// eachRecord calls each for every record in a folder. A record is an object that lists chunk names. For an unreadable
-// record, each gets no chunks, and the reason as damage. Records that are deleted during the call are skipped.
+// eachRecord passes every record in a folder to the callback each. A record is an object that lists chunk names. For an
+// unreadable record, the callback gets no chunks, and its parameter damage has the reason. Records that are deleted
+// during the call are skipped.
 func (r *Repository) eachRecord(
 	ctx context.Context, folder string, each func(name string, chunks []chunkName, damage error) error,
 ) error {

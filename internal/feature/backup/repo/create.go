@@ -58,8 +58,9 @@ func (r *Repository) Create(ctx context.Context, b Backup, contents []Content, m
 		return c.head, err
 	}
 
-	// A failed try normally stays, in order to keep its chunks from a prune. A try that has filled the storage must go, or no
-	// backup would succeed again. A schedule tries again and again, so its tries without chunks go too.
+	// A failed backup normally stays in the repository, so that no prune deletes the chunks that it has uploaded. It is
+	// removed in two cases. If it has filled the storage, no backup would succeed again. And if it belongs to a schedule
+	// and has stored no chunks, the schedule's retries would pile up such empty backups.
 	ofSchedule := b.Scheduled.Name != "" || b.IsBase()
 	if fault.CodeOf(err) == fault.NoSpace || (ofSchedule && c.stored.Load() == 0) {
 		_ = c.withdraw(ctx) // err says what is wrong, and a later success removes what is left
@@ -129,9 +130,10 @@ func (c *creation) storeAll(ctx context.Context) error {
 }
 
 // baseOf returns the image of an earlier backup whose chunks a new backup may reuse for unchanged ranges. It takes the
-// newest complete backup of a snapshot that the parameter content still knows, and so can be compared with. If there is
-// no such backup, the result is empty, and everything is read. The result is also empty if that snapshot's checksums
-// are unknown or have changed. The earlier backup may then have read wrong bytes, or another copy that differs.
+// newest complete backup whose snapshot can still be compared with the new data (see content.Knows). If there is no
+// such backup, the result is empty, and everything is read. The result is also empty if that snapshot's checksums are
+// unknown or have changed. The earlier backup may then have read wrong bytes, or have been made from another copy that
+// differs.
 func baseOf(ctx context.Context, content Content, earlier []Listed) Image {
 	for _, l := range slices.Backward(earlier) {
 		for _, image := range l.Images {
@@ -201,7 +203,7 @@ func (c *creation) storeImage(ctx context.Context, i int, base Image) error {
 		if !changed {
 			e.chunk, err = baseList.seek(ctx, offset)
 			switch {
-			case IsLost(err): // the base only spares reading, so the chunk is read from the image
+			case IsLost(err): // the list of base is damaged or gone, so the chunk is read from the image after all
 				c.meter.Expect(c.chunkLength(image.Size, offset))
 			case err != nil:
 				return err
@@ -235,7 +237,7 @@ func (c *creation) storePart(ctx context.Context, i int, entries []entry) (name 
 		e.chunk, err = c.storeChunk(ctx, i, e.offset)
 		return err
 	})
-	if len(c.found.fresh) > 0 {
+	if len(c.found.fresh) > 0 { // the search for reusable chunks has found damaged ones
 		c.found.record(ctx)
 	}
 
@@ -247,6 +249,7 @@ func (c *creation) storePart(ctx context.Context, i int, entries []entry) (name 
 		bytes += c.chunkLength(c.head.Images[i].Size, e.offset)
 	}
 	name = listsFolder + c.newSuffix()
+	// A part begins with its own name, so that getPart can detect an object that was swapped for another part.
 	_, err = c.put(ctx, name, append([]byte(name+"\n"), encodePart(entries)...))
 	return name, bytes, err
 }

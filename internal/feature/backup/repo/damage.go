@@ -123,7 +123,9 @@ func (r *Repository) damagedChunks(ctx context.Context) (keys, error) {
 			known[c.nameKey()] = struct{}{}
 		}
 	}
-	add(r.table.current().Chunks) // the table comes first, because chunks move from there to a record
+	// Read the table before the records. Chunks move from the table to a record, so the other order could miss them in
+	// both.
+	add(r.table.current().Chunks)
 	return known, r.eachRecord(ctx, damagedFolder, func(_ string, chunks []chunkName, _ error) error {
 		add(chunks)
 		return nil

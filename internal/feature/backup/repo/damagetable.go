@@ -97,7 +97,8 @@ func (t *DamageTable) change(f func(*tableState)) {
 	}
 }
 
-// Findings returns one finding for each damaged backup, by ID. It waits for no storage.
+// Findings returns one finding for each damaged backup, sorted by the backup's ID. It reads only the table in memory,
+// and never waits for the repository.
 func (t *DamageTable) Findings() (all []Finding) {
 	entries := t.current().Findings
 	for _, name := range slices.Sorted(maps.Keys(entries)) {
@@ -111,7 +112,8 @@ func (t *DamageTable) Findings() (all []Finding) {
 // LostBases returns the IDs of the bases that are noted as lost.
 func (t *DamageTable) LostBases() []string { return t.current().LostBases }
 
-// NoteBase records whether a base, the whole backup of a continuous backup, has lost the object that describes it.
+// NoteBase records whether the base id has lost the object that describes it. A base is the complete backup on which a
+// continuous backup builds.
 func (t *DamageTable) NoteBase(id string, lost bool) {
 	t.change(func(s *tableState) {
 		s.LostBases = slices.DeleteFunc(s.LostBases, func(other string) bool { return other == id })
@@ -130,7 +132,9 @@ func (t *DamageTable) setResult(id string, earlier tableState, found ...Finding)
 			if earlier.Findings[name].ID != id {
 				continue
 			}
-			if e.Unstored { // it has no object to delete
+			// A finding that was never stored in the repository is simply dropped. A stored one stays in the table as
+			// obsolete, because its object in the repository has yet to be deleted.
+			if e.Unstored {
 				delete(s.Findings, name)
 				continue
 			}

@@ -16,7 +16,8 @@ const clockSkewMax = 5 * time.Second
 // the moments of the continuous backups in trees. It omits the states that b's history has discarded, as at a fail-over
 // that lost writes.
 func momentsAround(b Backup, whole []Listed, trees []*Tree) (all []Moment) {
-	if b.History == "" { // release 0.3.0: its positions may be those of a namesake
+	// A backup of release 0.3.0 has no history ID. Other backups may be of a namesake, so positions cannot be compared.
+	if b.History == "" {
 		return nil
 	}
 	for _, l := range whole {

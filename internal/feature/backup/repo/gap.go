@@ -10,11 +10,12 @@ import (
 	"tidemark/events"
 )
 
-// gapAfter checks whether a continuous backup would have a better moment to restore than b, if a segment (an upload of
-// changes) were not lost. A better moment is later than b, and has a time that reaches accepts. cause describes the
-// loss, and is empty if no such moment can exist. later is the ID of the last such moment, if one is listed. The time
-// of a missing segment is unknown, so that segment counts as a better moment if reaches accepts the time of the segment
-// before it.
+// gapAfter checks whether a lost segment (an upload of changes) keeps a continuous backup from offering a better moment
+// to restore than b. A moment is better if it is later than b, and the function reaches returns true for its time. The
+// time of a missing segment is unknown, so the time of the segment before it is tested instead.
+//
+// cause describes the loss, and is empty if no better moment can exist. later is the ID of the last better moment, if
+// one is listed.
 func gapAfter(b Backup, trees []*Tree, reaches func(events.Instant) bool) (cause, later string) {
 	var last events.Position
 	for _, t := range trees {
@@ -61,9 +62,9 @@ func (r *Repository) GetToSalvage(ctx context.Context, id string) (Backup, error
 	return r.getWith(ctx, id, (*Tree).openAcrossGaps)
 }
 
-// openAcrossGaps returns the moment at the segment last as a readable backup, for a salvage. It lays the segments
-// (uploads of changes) up to last over their base. It skips each segment that is missing or whose index is unreadable,
-// and the result's Skipped field says which writes are lost that way.
+// openAcrossGaps returns a readable backup of the moment at the given segment (an upload of changes), for a salvage. It
+// applies that segment and its ancestors to their base, oldest first. It skips each segment that is missing or whose
+// index is unreadable, and the result's Skipped field says which writes are lost that way.
 func (t *Tree) openAcrossGaps(ctx context.Context, last segment) (Backup, error) {
 	var path []segment
 	for s := last; s.number > 0; s = t.before(s) {
@@ -73,7 +74,9 @@ func (t *Tree) openAcrossGaps(ctx context.Context, last segment) (Backup, error)
 
 	a := t.newAssembly()
 	lacks := skipped{}
-	headIn := uint64(0) // the number of the last segment whose head was read
+	// A head is the description of the directory, which only some segments store. headIn is the number of the last
+	// segment whose head was read.
+	headIn := uint64(0)
 	err := t.r.tryIndexes(ctx, path, func(s segment, x index, err error) error {
 		if _, ok := t.parentOf(s); !ok {
 			lacks.add(t.before(s), s, missingParent(s))
@@ -97,7 +100,8 @@ func (t *Tree) openAcrossGaps(ctx context.Context, last segment) (Backup, error)
 		return Backup{}, err
 	}
 	b := a.finish()
-	b = newTip(t.base, last, index{Chain: b.Continuous.Chain}, b).Backup // its own index may be lost
+	// The last segment's index may be among the lost ones, so a substitute with only the chain takes its place.
+	b = newTip(t.base, last, index{Chain: b.Continuous.Chain}, b).Backup
 	b.Skipped = lacks.err()
 	return b, nil
 }

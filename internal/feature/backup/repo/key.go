@@ -110,7 +110,8 @@ func readKey(ctx context.Context, s Storage, name, password string) (k key, err 
 	k.name = name
 	k.sealed, err = s.Get(ctx, name, keyBytesMax)
 	if errors.Is(err, fs.ErrNotExist) {
-		return k, errPassword // the password has just been changed
+		// The object was listed a moment ago, so a change of the password has just deleted it.
+		return k, errPassword
 	} else if err != nil {
 		return k, err
 	}
@@ -146,7 +147,8 @@ func (k key) store(ctx context.Context, s Storage, password string) (string, err
 	return name, s.Put(ctx, name, sealed)
 }
 
-// keyNames lists the objects of keys. Like IDs, their names have a time and a random part.
+// keyNames lists the objects that hold the repository's encrypted key. Their names have the form of a backup's ID, a
+// time and a random part. Other objects in the keys' folder are left out.
 func keyNames(ctx context.Context, s Storage) (found []string, err error) {
 	all, err := names(ctx, s, keysFolder)
 	for _, name := range all {
@@ -185,7 +187,8 @@ func Init(ctx context.Context, s Storage, password string, settings Settings) (S
 		return k.Settings, err
 	}
 	found, err := keyNames(ctx, s)
-	if err == nil && len(found) > 1 { // another Init was as fast
+	// A concurrent Init has stored a key too. A repository must have only one, so withdraw this one.
+	if err == nil && len(found) > 1 {
 		err = cmp.Or(s.Delete(ctx, name), errExists())
 	}
 	return k.Settings, err
@@ -232,8 +235,8 @@ func checkKeyLost(ctx context.Context, s Storage, code fault.Code) error {
 	return fault.New(code, "it has backups, but its key is missing, and a new one would not read them: %s", keyRemedy)
 }
 
-// Open opens a repository. It takes a good part of a second, so keep the result, and call [Repository.Current] before
-// each use.
+// Open opens a repository. Decrypting its key with the password takes a good part of a second. So keep the result, and
+// call [Repository.Current] before each use.
 func Open(ctx context.Context, s Storage, password string) (*Repository, error) {
 	found, err := keyNames(ctx, s)
 	if err != nil {

@@ -147,9 +147,10 @@ func (r *Repository) listHeads(ctx context.Context, prefix string) (heads, error
 	h := heads{pending: map[string][]string{}, committed: map[string]bool{}}
 	for _, folder := range []string{pendingFolder, backupsFolder, discardedFolder} {
 		err := r.storage.List(ctx, folder+prefix, func(name string) {
+			// A pending head is named ID.ROUND, and any other object just ID.
 			id, _, hasRound := strings.Cut(name[len(folder):], ".")
 			switch {
-			case !IsID(id) || hasRound != (folder == pendingFolder): // another program's file; only pending heads have a round
+			case !IsID(id) || hasRound != (folder == pendingFolder): // another program's file
 			case folder == pendingFolder:
 				h.pending[id] = append(h.pending[id], name)
 			case folder == backupsFolder:
@@ -233,7 +234,7 @@ func (r *Repository) list(ctx context.Context, directory string, requests int) (
 	err = inParallelUpTo(ctx, requests, ids, func(ctx context.Context, i int, id string) error {
 		b, err := r.getHead(ctx, h.of(id)[0], id)
 		switch {
-		case errors.Is(err, errMissing): // it was removed, or has committed
+		case errors.Is(err, errMissing): // since the listing, the backup was removed, or has committed and lost its pending head
 		case IsLost(err):
 			began, _ := time.Parse(timeLayout, id[:len(timeLayout)]) // only for the order
 			all[i] = Listed{Backup: Backup{ID: id, Time: events.InstantOf(began)}, State: Unreadable}

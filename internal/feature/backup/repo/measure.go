@@ -15,7 +15,8 @@ type Sizer interface {
 // backup predates some of its uploads, so Measure adds up the sizes of the backup's chunks instead. That takes a
 // listing of all chunks. It does nothing if the storage cannot tell sizes.
 func (r *Repository) Measure(ctx context.Context, all []Listed) error {
-	sums := map[string]*atomic.Uint64{} // by run
+	// sums is keyed by the end of a backup's ID (runOf), which the names of the backup's chunks contain.
+	sums := map[string]*atomic.Uint64{}
 	for _, l := range all {
 		if l.State != Complete {
 			sums[runOf(l.ID)] = new(atomic.Uint64)

@@ -15,7 +15,8 @@ import (
 // indexesMax is how many indexes a reader requests at a time. They are small, and a day has thousands.
 const indexesMax = 32
 
-// eachIndex calls each with the indexes of some segments, in order, up to the first error.
+// eachIndex reads the index (the table of changed ranges) of each segment, and passes the indexes in order to the
+// function each. It stops at the first error.
 func (r *Repository) eachIndex(ctx context.Context, all []segment, each func(segment, index) error) error {
 	return r.tryIndexes(ctx, all, func(s segment, x index, err error) error {
 		if err != nil {
@@ -25,8 +26,8 @@ func (r *Repository) eachIndex(ctx context.Context, all []segment, each func(seg
 	})
 }
 
-// tryIndexes reads the index (the table of changed ranges) of each segment, several at a time, and calls each with them
-// in order. If an index cannot be read, each gets the error, and decides whether to go on.
+// tryIndexes reads the index (the table of changed ranges) of every segment, several at a time, and passes the indexes
+// in order to the callback each. If an index cannot be read, the callback gets the error, and decides whether to go on.
 func (r *Repository) tryIndexes(ctx context.Context, all []segment, each func(segment, index, error) error) error {
 	for batch := range slices.Chunk(all, indexesMax) {
 		indexes := make([]index, len(batch))
@@ -87,7 +88,7 @@ func (a *assembly) add(s segment, x index) error {
 
 	// Find each image's extents in the segment's packs, and check that the index matches the head.
 	data := make([]Extents, len(x.Images))
-	pack := len(a.packs) // as in [Extent].Pack
+	pack := len(a.packs) // the number of the last pack so far; [Extent].Pack counts from 1
 	fits := len(x.Images) == len(head.Images)
 	for pieces := range x.pieces(a.chunkBytes) {
 		pack++
@@ -133,7 +134,7 @@ func (r *Repository) Get(ctx context.Context, id string) (Backup, error) {
 type opener func(*Tree, context.Context, segment) (Backup, error)
 
 // getWith returns the complete backup with an ID, or else the moment of a continuous backup with that ID. A moment is a
-// whole backup (its base) plus segments of changes, and open assembles those into a readable backup.
+// whole backup (its base) plus segments of changes. The function open assembles those into a readable backup.
 func (r *Repository) getWith(ctx context.Context, id string, open opener) (Backup, error) {
 	b, err := r.getWhole(ctx, id)
 	if !errors.Is(err, errNoBackup) || !IsID(id) {
@@ -163,12 +164,13 @@ func (r *Repository) getWith(ctx context.Context, id string, open opener) (Backu
 		return r.withoutBase(ctx, id, found.run)
 	}
 	b, err = r.openMoment(ctx, base, found, open)
-	b.Continuous.Base = base // also with an error, for a verification
+	// The base is named even after an error, because Verify checks a damaged moment through its base.
+	b.Continuous.Base = base
 	return b, err
 }
 
-// openMoment reads the whole backup with the ID base, lists the segments of changes that build on it, and lets open
-// assemble the moment at the segment s.
+// openMoment reads the whole backup with the ID base, and lists the segments of changes that build on it. It then calls
+// the function open to assemble the moment at the segment s.
 func (r *Repository) openMoment(ctx context.Context, base string, s segment, open opener) (Backup, error) {
 	b, err := r.getHead(ctx, backupsFolder+base, base)
 	if err != nil {
@@ -219,9 +221,9 @@ func (r *Repository) WithMoments(ctx context.Context, whole []Listed, c Chooser)
 	return ByTime(all), nil
 }
 
-// dateByLastMoment corrects the time of an unreadable backup. If segments of a continuous backup build on that backup,
-// their moments are lost with it. So l gets the time of the last such moment that reaches accepts, and a choice by time
-// then notices the loss.
+// dateByLastMoment corrects the time of the unreadable backup l. If segments of a continuous backup build on that
+// backup, their moments are lost with it. So l gets the time of the last of those moments, and a choice by time then
+// notices the loss. A moment counts only if the function reaches returns true for its time.
 func (r *Repository) dateByLastMoment(ctx context.Context, l *Listed, reaches func(events.Instant) bool) error {
 	return r.storage.List(ctx, segmentsFolder+runOf(l.ID), func(name string) {
 		s, ok := parseSegment(name)
@@ -237,7 +239,7 @@ func (r *Repository) dateByLastMoment(ctx context.Context, l *Listed, reaches fu
 // withMomentsOfOne extends the whole backups of one directory by those moments of its continuous backups that c may
 // choose. If the chosen moment turns out to be damaged, c chooses again without it.
 func (r *Repository) withMomentsOfOne(ctx context.Context, whole []Listed, c Chooser) ([]Listed, error) {
-	// The time of a base says nothing about those of its segments: the clock may have been set back.
+	// No base is ruled out by its time. If the clock was set back, its segments may have earlier times than the base.
 	bases := slices.DeleteFunc(slices.Clone(whole), func(l Listed) bool { return l.State != Complete || !l.IsBase() })
 	trees := make([]*Tree, len(bases))
 	err := inParallel(ctx, bases, func(ctx context.Context, i int, base Listed) (err error) {
@@ -287,7 +289,7 @@ func withEnds(ctx context.Context, whole []Listed, trees []*Tree, c Chooser) ([]
 		if err != nil {
 			return nil, err
 		}
-		if !c.Reads {
+		if !c.Reads { // the caller reads no image, so the large maps of the images' data are dropped
 			for j := range opened.Images {
 				opened.Images[j].Lists = nil
 				opened.Images[j].Overlay = nil
@@ -303,8 +305,9 @@ func withEnds(ctx context.Context, whole []Listed, trees []*Tree, c Chooser) ([]
 	return all, nil
 }
 
-// RestorableIDs returns the IDs of all committed backups, and of the moments of continuous backups that may be of a
-// directory. It only lists names, and reads no object.
+// RestorableIDs returns the IDs of all committed backups, and of those moments of continuous backups that may belong to
+// the given directory. It only lists names, and reads no object. A name has only a short hash of its directory, so
+// moments of other directories may be included.
 func (r *Repository) RestorableIDs(ctx context.Context, directory string) ([]string, error) {
 	ids, err := r.CommittedIDs(ctx)
 	if err == nil {

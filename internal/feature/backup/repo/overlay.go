@@ -132,7 +132,7 @@ func (s *stack) fill(image *Image, base string, packs []string) {
 	// The overlay has only the packs that the image uses, so they get new numbers.
 	numbers := map[uint32]uint32{} // by the number across all images
 	for i, e := range o.Extents {
-		if e.Pack == 0 {
+		if e.Pack == 0 { // the extent is zeroes; the numbers of packs begin at 1
 			continue
 		}
 		if numbers[e.Pack] == 0 {

@@ -9,8 +9,8 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Remove removes a backup in any state. Its space is freed by the next [Repository.Prune]. A backup that is still being
-// made fails.
+// Remove removes a backup in any state. Its space is freed by the next [Repository.Prune]. If the backup is still being
+// made, the removal makes that work fail.
 func (r *Repository) Remove(ctx context.Context, id string) error {
 	h, err := r.headsOf(ctx, id)
 	if errors.Is(err, errNoBackup) {
@@ -31,7 +31,9 @@ func (r *Repository) Remove(ctx context.Context, id string) error {
 		return err
 	}
 
-	if len(h.pending[id]) > 0 { // its commit may still arrive, even a second time
+	// While the backup has pending heads, the upload of its committed head may still arrive, even for a second time. The
+	// marker makes listings ignore that head, which would otherwise bring the backup back.
+	if len(h.pending[id]) > 0 {
 		if err := r.putEmpty(ctx, discardedFolder+id); err != nil {
 			return err
 		}
@@ -98,7 +100,9 @@ func (r *Repository) Prune(ctx context.Context) (deleted int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	if err := r.pruneLists(ctx, lost); err != nil { // first, because full storage needs their space for the announcements
+	// Delete the lists first. A prune must store an announcement before it deletes chunks, and full storage has no other
+	// space for that.
+	if err := r.pruneLists(ctx, lost); err != nil {
 		return 0, err
 	}
 	if err := r.pruneSegments(ctx, lost); err != nil {
@@ -148,7 +152,8 @@ func (r *Repository) readNeeded(ctx context.Context, n *needed) error {
 	for _, id := range h.ids() {
 		all := h.of(id)
 		if !h.committed[id] {
-			// It may commit, and delete its pending heads, before they are read.
+			// The backup is unfinished, so all chunks that it has uploaded count as needed. It may commit and delete its
+			// pending heads (descriptions) before they are read here, so its committed head is tried too.
 			n.pending[runOf(id)] = true
 			all = append(all, backupsFolder+id)
 		} else {
@@ -253,7 +258,8 @@ func (r *Repository) deleteUnused(ctx context.Context, n *needed, chunks []chunk
 	}
 
 	if err := r.readNeeded(ctx, n); err != nil {
-		return 0, errors.Join(err, r.storage.Delete(ctx, announcement)) // no delete was sent
+		// The announcement can be withdrawn, because no request to delete its chunks has been sent.
+		return 0, errors.Join(err, r.storage.Delete(ctx, announcement))
 	}
 	var unused []string
 	for _, c := range chunks {

@@ -23,11 +23,12 @@ func (r *Repository) Read(ctx context.Context, id string, image Image, meter Met
 func (r *Repository) Salvage(
 	ctx context.Context, id string, image Image, meter Meter, write WriteFunc, lose func(offset, length uint64),
 ) error {
-	in, _ := r.inspect(ctx) // a restore must not depend on the records
+	in, _ := r.inspect(ctx) // a restore must work even if the records of known damage cannot be read
 	work := reading{inspection: in, image: image, meter: meter, write: write, lose: lose}
 	var err error
 	if image.Overlay != nil {
-		id = image.Overlay.Base // the damage of a moment is a finding about its base
+		// A moment builds on a whole backup, its base. Damage that is found in the moment is recorded for that backup.
+		id = image.Overlay.Base
 		err = work.runOverlaid(ctx)
 	} else {
 		err = work.run(ctx)
@@ -35,7 +36,7 @@ func (r *Repository) Salvage(
 
 	err = r.unlessRemoved(ctx, id, err)
 	if IsLost(err) {
-		b, _ := r.getHead(ctx, backupsFolder+id, id) // a finding needs only the ID
+		b, _ := r.getHead(ctx, backupsFolder+id, id) // if this fails, the damage is recorded with only the backup's ID
 		b.ID = id
 		in.condemn(ctx, b, fmt.Errorf("image %s: %w", image.Names[0], err))
 	}

@@ -150,7 +150,9 @@ func (r *Repository) get(ctx context.Context, name string, buffer []byte) ([]byt
 	limit := objectBytesMax
 	boundedByChunk := strings.HasPrefix(name, chunksFolder) || strings.HasPrefix(name, blocksFolder) ||
 		strings.HasPrefix(name, segmentsFolder)
-	if boundedByChunk { // otherwise the storage would decide how much memory the objects in flight take
+	// Many of these objects are read at once. Without the lower limit, a storage that returns oversized objects could
+	// make them take far more memory.
+	if boundedByChunk {
 		limit = r.key.ChunkBytes
 	}
 	sealed, err := r.storage.Get(ctx, name, limit+objectOverhead)

@@ -143,7 +143,8 @@ type imageIndex struct {
 // ranges has, for each range, its distance from the end of the one before, and its length.
 type ranges [][2]uint64
 
-// all yields the offset and the length of each range.
+// all yields the offset and the length of each range. r stores each offset as the distance from the end of the previous
+// range.
 func (r ranges) all(yield func(offset, length uint64) bool) {
 	end := uint64(0)
 	for _, one := range r {

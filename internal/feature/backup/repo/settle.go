@@ -43,7 +43,7 @@ func (c *creation) readAvoided(ctx context.Context) (err error) {
 func (c *creation) settle(ctx context.Context) error {
 	for round := 1; round <= roundsMax; round++ {
 		if err := c.storePending(ctx, round); err != nil {
-			c.listInDoubt = true
+			c.listInDoubt = true // the failed put may still arrive, which [creation.withdraw] must allow for
 			return err
 		}
 		if err := c.readAvoided(ctx); err != nil {
@@ -104,7 +104,8 @@ func (c *creation) dropPresent(ctx context.Context, shard int, wanted keys) erro
 	found, err := c.listSized(ctx, shardPrefix(shard), func(name chunkName) bool { return wanted.has(name.nameKey()) })
 	for _, l := range found {
 		switch key := l.name.nameKey(); {
-		case l.archived && ownerOf(string(l.name)) == runOf(c.head.ID): // another upload would go the same way
+		case l.archived && ownerOf(string(l.name)) == runOf(c.head.ID):
+			// The storage has archived a chunk that this very backup has uploaded. It would archive another upload too.
 			return fault.New(fault.Corrupt, "a chunk that this backup has stored is already %w", ErrArchived)
 		case !l.archived && !l.tooSmall() && !c.avoid.has(key):
 			delete(wanted, key)

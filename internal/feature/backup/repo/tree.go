@@ -81,7 +81,8 @@ func (r *Repository) listTree(ctx context.Context, base Backup) (*Tree, error) {
 func (r *Repository) listTreeOnce(ctx context.Context, base Backup) (*Tree, error) {
 	root := r.rootOf(base)
 	t := &Tree{r: r, base: base, segments: []segment{root}, byHash: map[string]segment{root.hash: root}, lost: map[string]error{}}
-	all, err := names(ctx, r.storage, segmentsFolder+root.run) // before the packs, which are stored first
+	// A segment's packs are stored before the segment. So list the segments first, or a new one could seem to lack packs.
+	all, err := names(ctx, r.storage, segmentsFolder+root.run)
 	if err != nil || len(all) == 0 {
 		return t, err
 	}
@@ -123,7 +124,7 @@ func (t *Tree) parentOf(s segment) (segment, bool) {
 // names no object of a segment of this tree.
 func (t *Tree) mentionedIn(text string) (segment, bool) {
 	if name := LostSegment(text); name != "" {
-		for _, s := range t.segments[1:] {
+		for _, s := range t.segments[1:] { // the first entry stands for the base
 			if name == s.name() || strings.HasPrefix(name, s.packPrefix()) {
 				return s, true
 			}
@@ -192,10 +193,12 @@ func (t *Tree) AfterGap() []Moment {
 
 func (s segment) moment() Moment { return Moment{s.id(), s.position, s.time} }
 
-// Ends returns the last restorable moments of a continuous backup among those that admits accepts, sorted by position.
-// There can be several: the backup forks where two segments were appended to the same moment, and each tag has its own
-// last moment too. One of the results may be the base itself. Every other accepted moment is continued by one of the
-// results, within the same tag and so at the same site.
+// Ends returns the last restorable moments of a continuous backup, sorted by position. It considers only the moments
+// for which the function admits returns true.
+//
+// There can be several last moments: the backup forks where two segments were appended to the same moment, and each tag
+// has its own last moment too. One of the results may be the base itself. Every other considered moment is continued by
+// one of the results, within the same tag and so at the same site.
 func (t *Tree) Ends(ctx context.Context, admits func(events.Position, events.Instant) bool) ([]Tip, error) {
 	sound, _ := t.split()
 	sound = slices.DeleteFunc(sound, func(s segment) bool { return !admits(s.position, s.time) })

@@ -46,6 +46,7 @@ type verification struct {
 // them again, and a [Finding] for each damaged backup. Damage is part of the result, and no error.
 func (r *Repository) Verify(ctx context.Context, ids []string, meter Meter) (Verified, error) {
 	ids = slices.Clone(ids)
+	// A head is a backup's description. Look for lost ones if all backups are verified, or if a given one is unreadable.
 	mayLackHeads := len(ids) == 0
 	for i, id := range ids {
 		b, err := r.Get(ctx, id)
@@ -113,7 +114,7 @@ func (v *verification) run(ctx context.Context, r *Repository, ids []string) (er
 		}
 	}
 
-	// End the earlier findings about the backups in which no damage was found.
+	// A finding is a stored note that a backup is damaged. Delete those about the backups that have now proved sound.
 	suspected := map[string]bool{}
 	for _, e := range v.earlier.Findings {
 		suspected[e.ID] = true

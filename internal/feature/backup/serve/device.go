@@ -36,7 +36,9 @@ func (d *device) Abandon()                             { d.abandon() }
 
 // do runs an NBD request, and adds to its error the error number for the client: ENOSPC for a full disk, and else EIO.
 func (d *device) do(ctx context.Context, request func() error) error {
-	defer context.AfterFunc(ctx, d.abandon)() // the server cancels a request only to end the session
+	// The server cancels a request only to end the session. So a cancellation ends all of the session's waits for
+	// the repository, which use d.ctx.
+	defer context.AfterFunc(ctx, d.abandon)()
 	err := request()
 	if err == nil || errors.Is(err, context.Canceled) {
 		return err

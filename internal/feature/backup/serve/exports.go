@@ -65,7 +65,8 @@ type shared struct {
 	sessions int
 }
 
-// Open locks the scratch folder and checks the repository. The repository may be away if the folder has pins.
+// Open locks the scratch folder and checks the repository. An unreachable repository is no error if the scratch folder
+// has saved writes to a backup, because the folder may then have all data that guests need.
 func Open(ctx context.Context, cfg Config) (_ *Exports, err error) {
 	e := &Exports{cfg: cfg, open: map[string]*shared{}}
 	e.objects = &objects{connect: e.connect, cache: newCache(cfg.CacheBytes), log: cfg.Log, inFlight: semaphore.NewWeighted(inFlightBytes)}
@@ -168,7 +169,7 @@ func (e *Exports) List(ctx context.Context) (names []string, _ error) {
 		}
 	}
 
-	// A moment that is open or pinned takes the place of the repository's latest.
+	// A backup that is pinned, or was opened as "latest", is listed instead of the repository's latest backup.
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for _, m := range e.open {
@@ -321,7 +322,8 @@ func (e *Exports) resolve(ctx context.Context, directory, selector string) (pin,
 
 	b := p.Backup
 	switch {
-	case b.IsMoment() && b.Images[0].Overlay == nil: // it would read as zeroes
+	case b.IsMoment() && b.Images[0].Overlay == nil:
+		// chooser.Reads has asked for the overlays of the chosen moment. Without them, its images would read as zeroes.
 		return p, fault.New(fault.Internal, "the segments of the chosen moment were not read: open it as @%s", b.ID)
 	case b.Gap != "":
 		return p, fault.New(fault.Corrupt, "the continuous backup of %s has a gap: open the last moment before it as @%s: %s",

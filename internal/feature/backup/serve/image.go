@@ -126,8 +126,8 @@ func (m *image) middle(ctx context.Context, low, high int) (i int, covered span,
 	return i, covered, err
 }
 
-// locateIn looks up an offset in the part of the image's list of chunks that has the index list and covers the offset.
-// It returns the range of the chunk at that offset, or else the range of zeroes up to the next chunk.
+// locateIn looks up an offset in m.Lists[list], the part of the image's list of chunks that covers the offset. It
+// returns the range of the chunk at that offset, or else the range of zeroes up to the next chunk.
 func (m *image) locateIn(ctx context.Context, list int, offset uint64) (span, error) {
 	chunks, err := m.list(ctx, list)
 	if err != nil {

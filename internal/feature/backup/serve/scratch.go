@@ -99,7 +99,7 @@ func (s *scratch) store(p pin) error {
 		return err
 	}
 	folder := s.folderOf(p.Backup.Directory)
-	if err := errors.Join(s.fs.SyncDir(folder), s.fs.SyncDir(s.folder)); err != nil { // a pin never lacks its overlays
+	if err := errors.Join(s.fs.SyncDir(folder), s.fs.SyncDir(s.folder)); err != nil {
 		return err
 	}
 	return vfs.WriteWhole(s.fs, filepath.Join(folder, pinFile), text)

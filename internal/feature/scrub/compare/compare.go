@@ -110,7 +110,7 @@ func Run(ctx context.Context, c Config, o Options) (Result, error) {
 			return cmp.result, err
 		}
 
-		cmp.result = cmp.result.clone() // the caller may retain the last one
+		cmp.result = cmp.result.clone() // o.Progress may have kept the previous result, which must not change
 		outvotedBefore := cmp.result.Outvoted
 		if err := cmp.compare(ctx, batch); err != nil {
 			return cmp.result, err
@@ -170,7 +170,8 @@ func (c *comparison) nextBatch() (batch []store.Showing, last store.Cursor) {
 // stage could not decide.
 func (c *comparison) compare(ctx context.Context, batch []store.Showing) (err error) {
 	c.bytesRead = 0
-	for open := range slices.Chunk(batch, repair.ObjectsMax) { // the last object may have many names
+	// A batch can exceed ObjectsMax, because its last object adds an element for each image or snapshot that names it.
+	for open := range slices.Chunk(batch, repair.ObjectsMax) {
 		for _, s := range c.stages {
 			if open, err = c.pass(ctx, s, open); err != nil {
 				return err

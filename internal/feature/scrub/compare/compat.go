@@ -38,7 +38,8 @@ func (s anyRelease) Offers(ctx context.Context, depth store.Depth, wanted ...sto
 		return offers, err
 	}
 	for _, w := range wanted {
-		// An earlier release names blocks only by image or snapshot. But it may have the others too, and vote after its upgrade.
+		// An earlier release can be asked only about blocks that an image or a snapshot shows. It may have other blocks
+		// too, and vote on them after its upgrade. So it gets an empty offer for those, instead of none.
 		if w.View == (store.View{}) {
 			offers = append(offers, store.Offer{Layer: w.Layer, Owner: w.Owner, Index: w.Index, Version: w.Version})
 			continue

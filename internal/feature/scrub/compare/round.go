@@ -91,12 +91,14 @@ func (r *round) settle(s store.Showing, ours store.Offer) error {
 	for b := range ours.All() {
 		votes := table.of(b.Block)
 		switch {
-		case b.State == store.BlockUnproven && !read: // also if it keeps changing, because reading it gives it a checksum
+		case b.State == store.BlockUnproven && !read:
+			// A later stage must read this block, which gives it a checksum. That applies even if it keeps changing.
 			open.Add(b.Block)
 			continue
 		case changed.Has(b.Block):
 			continue
-		case b.State == store.BlockBad, b.State == store.BlockHole: // left to the repair, or discarded since it was named
+		case b.State == store.BlockBad, b.State == store.BlockHole:
+			// A bad block is left to the repair. A hole has been discarded since the block was chosen for comparison.
 			r.result.Skipped++
 			continue
 		}
@@ -106,7 +108,8 @@ func (r *round) settle(s store.Showing, ours store.Offer) error {
 		needsMoreVotes := outcome == disputed || outcome == unopposed
 		switch {
 		case outcome == agreed, outcome == waiting: // the block stays as it is
-		case !read, !r.stage.last && needsMoreVotes: // stored checksums alone change no block
+		case !read, !r.stage.last && needsMoreVotes:
+			// A stage that reads no data has compared only stored checksums, which is not enough to change a block's state.
 			open.Add(b.Block)
 			continue
 		case outcome == disputed:
@@ -215,11 +218,11 @@ func (r *round) votesOn(ours store.Offer) voteTable {
 		t.of(b.Block)[0] = voteOf(b)
 	}
 
-	// A vote that is not set here stays missed.
+	// A vote that is not set here keeps the zero kind, missed: that copy has given no account of the block.
 	for i, a := range r.answers {
 		theirs := a.offers[place{ours.Layer, ours.Index}]
 		t.voices[1+i] = voice{name: a.from.Short, peer: a.from.peer, origin: theirs.Origin}
-		if theirs.dropped {
+		if theirs.dropped { // that copy does not retain the layer, so it has nothing to say
 			for block := range ours.Blocks.All() {
 				t.of(block)[1+i].kind = blank
 			}
@@ -229,7 +232,9 @@ func (r *round) votesOn(ours store.Offer) voteTable {
 				continue
 			}
 			votes := t.of(b.Block)
-			if b.State == store.BlockBad && b.Sum.Fits(votes[0].sum) { // its checksum may be provisional
+			// For a bad block, the other copy sends its stored checksum, which may be the provisional form of ours. Count
+			// that form as the same checksum.
+			if b.State == store.BlockBad && b.Sum.Fits(votes[0].sum) {
 				b.Sum = votes[0].sum
 			}
 			// After a loss of journal entries, a good block that differs may be a lost write that only this copy has.

@@ -116,7 +116,8 @@ func (v *voter) collect(ctx context.Context, depth store.Depth, wanted []store.S
 	}
 	v.await(ctx, func() bool { return v.store.Applied().Position >= newest })
 
-	// Drop the offers at versions that the two histories do not share.
+	// Equal versions prove equal content only between the positions a.after and upTo, where the histories' common part
+	// ends. Drop the offers beyond that end.
 	id, tags, end := v.store.History()
 	if a.after, upTo, err = v.Exact(ctx, lineage.History{ID: id, Tags: tags, End: end}); err != nil {
 		return err

@@ -150,7 +150,8 @@ func (f *folder) Put(ctx context.Context, name string, data []byte) error {
 	return f.do(ctx, func() error {
 		var temp *os.File
 		err := f.inFolder(repo.TempFolder, func() (err error) {
-			// Objects in different folders have the same base, such as a backup's head and the note that discards it.
+			// The temporary file needs a random suffix, because objects in different folders can have the same base name.
+			// A backup's head and the note that discards it are an example.
 			temp, err = os.CreateTemp(f.path(repo.TempFolder), base+".*")
 			return err
 		})

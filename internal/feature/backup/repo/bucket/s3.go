@@ -210,7 +210,8 @@ func (s *s3) retry(ctx context.Context, request func() error) error {
 	var giveUp time.Time
 	for {
 		err := request()
-		if ctx.Err() != nil { // a listing ends without an error then
+		// Check ctx first, because a listing that ctx has cut short returns no error, and would look complete.
+		if ctx.Err() != nil {
 			return ctx.Err()
 		} else if err == nil {
 			return nil
