@@ -193,9 +193,9 @@ func pointAtTime(points []api.RetainedPoint, at events.Instant, mirrored events.
 		return &timed[len(timed)-1]
 	case firstLater > 0:
 		return &timed[firstLater-1]
+	case timed[0].PrimaryTime <= at || mirrored > timed[0].Position:
 		// This site had the first point only after that time. But by the primary's clock, the directory had already
 		// reached that point.
-	case timed[0].PrimaryTime <= at || mirrored > timed[0].Position:
 		return &timed[0]
 	}
 	return nil

@@ -83,8 +83,9 @@ func (rem remnant) refillCompacted(facts []events.Fact) (rebuiltStream, error) {
 	return r, err
 }
 
-// store creates the stream with its messages. If the stream has a snapshot, store then purges one message before that
-// snapshot, as a compaction does. The gap stops the releases that cannot read snapshots; see [events.GapSubject].
+// store creates the stream with its messages. If the stream has a snapshot and is not POOLS, store then purges one
+// message before that snapshot, as a compaction does. The gap stops the releases that cannot read snapshots; see
+// [events.GapSubject].
 func (r rebuiltStream) store(ctx context.Context, b *bus.Bus) error {
 	if err := b.Refill(ctx, r.Stream, r.first, r.messages); err != nil {
 		return err

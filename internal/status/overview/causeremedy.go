@@ -209,7 +209,8 @@ func (g *grouping) moveCommand(site, verb string, moved, flags []string) (comman
 	listByName := len(scopes) > namesShown
 	if verb == "failback" {
 		// The fail-back of a tree would also move the other site's own guests here. This site may have no replicas of
-		// them, and so cannot choose trees that leave them out. Directories with guests are therefore named singly.
+		// them, and so cannot choose trees that leave them out. So if any moved directory has a guest, all are listed
+		// by name, unless they are too many.
 		fetchesGuests := site == "" && slices.ContainsFunc(moved, func(name string) bool { return g.rows[name].HasGuest() })
 		listByName = fetchesGuests || len(scopes) > len(enclosing(moved))
 	}

@@ -55,8 +55,8 @@ const (
 // differ, the winner needs a majority of all copies. Copies that did not vote count towards the total, but votes that
 // only repeat another copy's do not.
 //
-// Without a good vote, the decision waits for any copy that has missed the vote. A winner with fewer than two
-// independent votes is then only unopposed.
+// A winner without a good vote must wait for any copy that has missed the vote. If none has, and the winner has fewer
+// than two independent votes, it is only unopposed.
 func decide(votes []vote) (outcome, store.Checksum) {
 	best := slices.MaxFunc(votes, func(a, b vote) int { return int(a.kind) - int(b.kind) }) // a vote of the strongest kind
 	winner, found := best.sum, true
