@@ -112,8 +112,8 @@ func (d *Deliverer) dial(ctx context.Context, req api.AttachRequest) (conn *tran
 // position, which is recorded with any loss.
 func (d *Deliverer) settle(epoch, last uint64, outcomes []clienttable.Outcome, at events.Position) error {
 	for w := d.Log.oldest(); w != nil && w.Epoch == epoch && w.Number <= last; w = d.Log.oldest() {
-		// The version never marks a refusal. An outcome is missing only if this log was restored from a backup, so that
-		// it asks about a write that the owner has already forgotten.
+		// A refusal is stored as the constant never. An outcome is missing only if this log was restored from a backup,
+		// so that it asks about a write that the owner has already forgotten.
 		version := never
 		i := slices.IndexFunc(outcomes, func(o clienttable.Outcome) bool { return o.Number == w.Number })
 		refused := i >= 0 && outcomes[i].Refused

@@ -59,8 +59,9 @@ func promotionLoss(ctx context.Context, in invocation, d api.Directory) (string,
 
 	primary, err := in.answeringPrimary(ctx, d, status, false)
 	if primary == "" {
-		// No primary answers. Better is another site's copy that has more than this one, if there is such a copy. The error
-		// of AskPeers is dropped, because err already says whether the peers can be asked.
+		// No primary answers. Better is the copy that the promotion would pass over: another site's primary, or a copy
+		// that has more than this one. The error of AskPeers is dropped, because err already says whether the peers can
+		// be asked.
 		if others, _ := in.site.AskPeers(ctx, d); others.Better.IsPassive() {
 			return admin.MoreAtText(others.Better.Site), nil
 		}

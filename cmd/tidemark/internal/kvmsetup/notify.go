@@ -150,7 +150,7 @@ func (s setup) stageURLs(ctx context.Context, siteName, setting string) error {
 // useURLs puts the files of notification and heartbeat URLs that [setup.stageURLs] has prepared in place, and restarts
 // the site so that it reads them.
 func (s setup) useURLs(ctx context.Context, siteName string) error {
-	s.nameExposed(ctx) // warns of the guests to which the restart would give I/O errors
+	s.nameExposed(ctx) // the restart of the site also restarts a gateway that runs in the site's process
 	for _, setting := range []string{settingNotify, settingHeartbeat} {
 		file := urlFile(siteName, setting)
 		if err := os.Rename(s.path(file+".new"), s.path(file)); err != nil {

@@ -234,9 +234,9 @@ func (m *Manager) applyVerb(ctx context.Context, shown api.Job, r api.JobVerbReq
 // verbEvent returns the event to journal for an operator's command other than pivot. The caller has checked that the
 // job accepts the command.
 //
-// A cancel normally changes no image. The exception is an active commit (of a clone into its parent image) that is
-// already ready. The parent then keeps the clone's content as of the cancel or, with r.Force, as of the moment when the
-// job became ready.
+// A cancel normally leaves the images with the content that they would have without the job, so a restore is undone.
+// The exception is an active commit (of a clone into its parent image) that is already ready. The parent then keeps the
+// clone's content as of the cancel or, with r.Force, as of the moment when the job became ready.
 func verbEvent(job store.Job, r api.JobVerbRequest) events.Event {
 	if r.Verb == events.JobCancel {
 		switch {

@@ -140,7 +140,7 @@ func (s *Scheduler) finish(ctx context.Context, one store.Schedule, dryRun bool,
 		expiredBackups, lastOf, err = s.cfg.Backups.Preview(ctx, backup.Plan{Name: one.Name, Settings: one.Settings}, ran.Due)
 	default:
 		s.cfg.Backups.Wake()
-		pruned, err = s.prune(ctx, one, calendar.Zone()) // the scheduler's next round removes any that are left
+		pruned, err = s.prune(ctx, one, calendar.Zone()) // the next round removes any expired snapshots that are left
 	}
 
 	out := api.ScheduleResult{

@@ -81,9 +81,9 @@ func (c *Directories) Apply(fact events.Fact) {
 			Paused: f.Paused, AutoResync: f.AutoResync, KeepRemoved: max(f.KeepRemoved, 0), Retain: f.Retain, Removed: f.Removed,
 			Ended: *cmp.Or(f.Ended, &events.DirectoryEnd{}),
 		}
-		// A demotion clears what is left from the directory's earlier time as a replica, such as a pause, so that it follows
-		// its next primary.
 	case *events.DemotionRequested:
+		// A demotion clears what is left from the directory's earlier time as a replica, such as a pause, so that it
+		// follows its next primary.
 		id = f.Directory
 		c.mu.Lock()
 		settings = c.byID[id]

@@ -250,8 +250,8 @@ func (s *Session) receive(ctx context.Context, m bus.Message) error {
 	}
 	received := host.Message{Decoded: message, Data: m.Data, Sequence: m.Sequence}
 	err = s.Copy.Inbox.put(ctx, received, s.Dir.Service.Memory.Budget().Inbox)
-	// The inbox is full of messages that become safe only with this claim, which does not fit. The flag makes the next
-	// session wait for a head before it reads, which avoids that; see awaitHead.
+	// The inbox is full of messages that become safe only with a later claim, for which it has no space. The flag makes
+	// the next session wait for a head before it reads, which avoids that; see awaitHead.
 	if errors.Is(err, errClaimBlocked) {
 		s.Bookmark.claimMissed.Store(true)
 	}
