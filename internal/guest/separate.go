@@ -39,7 +39,8 @@ func separateGateway(ctx context.Context, ask askFunc, socket, domain string) (b
 		_, err := ask(ctx, socket, deviceproto.Request{Verb: deviceproto.Separate, Guest: domain})
 		unreachable := errors.Is(err, fs.ErrPermission) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED)
 		if !unreachable && fault.CodeOf(err) != fault.NotReady {
-			// A refusal is no failure, because a gateway that never runs in a site's process refuses the request.
+			// A refusal is no failure. A gateway that never runs in a site's process refuses the request, and so does any
+			// other kind of server.
 			return err == nil, nil
 		}
 		if unreachable || !wait.Sleep(ctx, dialInterval) {

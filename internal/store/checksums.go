@@ -292,8 +292,8 @@ func (f *checksumFile) setInPage(page, first uint64, sums []Checksum, when timin
 	}
 	f.setPending(page, all)
 
-	// A page that the file may lack is written now, and in full. A checkpoint records the file's layout before it syncs,
-	// so the sync must not add a page.
+	// A page that the file may lack is written now, and in full. Writing it may add a part to the file (see vfs.Large),
+	// which a sync must never do, because a checkpoint records the file's layout before it syncs.
 	grows := when == writeLater && page >= f.pages
 	mayWait := when == writeLater && !grows && len(all) < checksumsPerPage
 	if mayWait && memory.pending.Load() <= cmp.Or(memory.pendingMax, pendingBytesMax) {

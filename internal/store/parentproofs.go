@@ -68,7 +68,7 @@ func (in *Integrity) adoptParentProofs(e *examination) error {
 		}
 	}
 	if corrected {
-		// The parent has repaired bytes that readers here may have seen. The argument says that the new bytes are proven.
+		// The parent has repaired bytes that readers here may have seen. The new bytes are proven, so unproven is false.
 		in.recordCorrection(false)
 	}
 	return in.prove(e.storedObject, proven)

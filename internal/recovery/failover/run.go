@@ -501,8 +501,8 @@ func unanswered(err error) bool {
 // record notes the outcome of a directory's step. taken is false if the step itself was not carried out. record returns
 // true if the step has succeeded and differs from the last successful step.
 //
-// An error that a site has returned counts as a failed attempt, and after attemptsMax of those the move gives the
-// directory up. Such errors are not counted if the step is Promote, or while a promotion is under way here.
+// A refusal, which is any error but an [unanswered] request, counts as a failed attempt. After attemptsMax of those the
+// move gives the directory up. Refusals are not counted if the step is Promote, or while a promotion is under way here.
 func (t *task) record(taken bool, err error) (progress bool) {
 	t.err = err
 	refused := err != nil && !unanswered(err)
