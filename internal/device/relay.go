@@ -202,7 +202,8 @@ func (y *relay) run(conn io.ReadWriteCloser, resume func() (io.ReadWriteCloser, 
 	defer y.sending.Unlock()
 	y.mu.Lock()
 	defer y.mu.Unlock()
-	// Record that the kernel knows of the failure, if the gateway's last reply was an EIO or a request is about to get one.
+	// The kernel learns of the failure if the gateway's last reply was an EIO, or a request is about to get one. telling
+	// saves that fact in the device's record (Told), so that the unmap can clear the gateway's record of lost writes.
 	if y.endsWithEIO || len(y.pending) > 0 {
 		y.telling()
 	}

@@ -163,7 +163,8 @@ func (l *link) repark(h *hold) {
 		case r.lowers: // it asks to give up the lease or the right, and the hand-over has done that already
 			r.abandoned = true
 			l.answer(&r.waiter, nil)
-		case !r.isBarrier(): // a new request takes over the waiter and the data
+		case !r.isBarrier():
+			// A new request takes over the waiter and the data. l.change parks it, because the link lacks the right to write.
 			l.change(&request{waiter: r.waiter, entry: events.Entry{Event: r.entry.Event}, buffer: r.buffer, hold: h, process: r.process})
 			r.done = nil
 			r.buffer = nil

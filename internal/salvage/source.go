@@ -49,9 +49,9 @@ type operation struct {
 	lastWrite events.Instant // before it
 }
 
-// open opens the copy in the named folder below replicas/ for reading. It also determines the journal stream whose
-// entries continue the copy's checkpoint. There is no such stream for a secondary copy, such as a vault, or if the
-// store says that the stream no longer belongs to it.
+// open opens the copy in the named folder below replicas/ for reading. In the result, journal always names the
+// directory's journal stream. stream has the same name only if that stream's entries continue the copy's checkpoint. It
+// is empty for a secondary copy, such as a vault, or if the store says that the stream no longer belongs to it.
 func (f *Folder) open(name string) (*source, error) {
 	st, err := store.OpenReadOnly(f.path(name))
 	if err != nil {
@@ -64,6 +64,7 @@ func (f *Folder) open(name string) (*source, error) {
 	case strings.HasSuffix(name, store.LocalDir("")):
 		s.journal = events.LocalStream(id.Name, id.Directory)
 		s.stream = s.journal
+	// isSide recognizes a secondary copy. NewJournal creates nothing: it reports that the stream is no longer this copy's.
 	case !isSide(name) && !st.NewJournal():
 		s.stream = s.journal
 	}

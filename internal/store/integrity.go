@@ -123,6 +123,8 @@ func (in *Integrity) Remaining(damage []Damage) (left []Damage) {
 	for _, d := range damage {
 		at := storedObject{in.layers.byID[d.Layer], d.Index}
 		if at.layer != nil {
+			// shown drops the blocks that can no longer be read through anything, such as an image or a snapshot. Of the
+			// rest, appendDamage adds only those that the damage record still lists.
 			left = in.appendDamage(left, storedBlocks{at, d.Blocks.Intersect(t.shown(at))})
 		}
 	}

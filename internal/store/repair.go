@@ -79,6 +79,8 @@ const (
 func decideRepair(c repairCase, t Trust) repairAction {
 	matches := hasData(c.state) && c.stored.Fits(c.sum) // the offered bytes fit our checksum
 	lags := c.version < c.since
+	// Fits also accepts the provisional form of a checksum, which a scrub stores for bytes that are not known to be right.
+	// So a checksum that fits but differs is provisional. Unless the offered block is good, nothing else proves the bytes.
 	onlyProvisional := c.stored != c.sum && c.state != BlockGood
 	if matches && c.inherited && onlyProvisional {
 		// Our data file is shared with another directory, which may have repaired this block without updating our
@@ -92,7 +94,8 @@ func decideRepair(c repairCase, t Trust) repairAction {
 	// Our checksum does not decide, so the offer's state and version must.
 	bothUnproven := c.state == BlockUnproven && c.unproven
 	usable := c.state == BlockGood || (bothUnproven && t.Unproven)
-	// After a loss of journal entries, one version may stand for different bytes in the two copies. The offer is then
+	// c.common says that the offer's version is in the history of both copies. c.exact says that it also stands for the
+	// same bytes in both, which may not be so after a loss of journal entries. An offer that is common but not exact is
 	// still safe if its bytes equal ours, because only our checksum changes.
 	confirmsOurs := c.common && c.state == BlockGood && c.sum == c.actual
 	same := c.exact || confirmsOurs

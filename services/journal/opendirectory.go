@@ -346,6 +346,8 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 	od.OpenConflicts()
 	defer func() { err = errors.Join(err, od.Conflicts.Close()) }()
 	group, inner := errgroup.WithContext(ctx)
+	// inner ends with ctx, or when a part fails. writable ends with inner, but also when another site replaces this
+	// primary. The parts that run under inner continue then, so that the directory can still be read.
 	writable, stopWriting := d.replacement.untilReplaced(inner)
 	defer stopWriting()
 	od.assemble(writable)
@@ -365,6 +367,7 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 		if d.replacement.latch.Err() == nil {
 			err := d.serveWritable(writable, od, stopWriting)
 			replaced := d.replacement.latch.Err() != nil
+			// Continue read-only just if this primary was replaced, the opening has not ended, and this owner is not fenced.
 			if !replaced || inner.Err() != nil || isFenced(err) {
 				return err
 			}

@@ -12,9 +12,9 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// noteRemovals asks the peer s.peer whether it has removed any of the directories in s.directories whose primary here
-// has been replaced, and records the answers. A fail-back skips a removed directory, so the status must not advise a
-// fail-back for it. listed has the directories that the peer has now.
+// noteRemovals asks the peer s.peer which directories it has removed, and records the answers. It asks only about those
+// of s.directories whose primary here has been replaced. A fail-back skips a removed directory, so the status must not
+// advise a fail-back for it. listed has the directories that the peer has now.
 func (s survey) noteRemovals(ctx context.Context, conn *nats.Conn, listed []api.SharedDirectory) {
 	roles := map[string]events.Role{}
 	for _, there := range listed {
@@ -22,6 +22,8 @@ func (s survey) noteRemovals(ctx context.Context, conn *nats.Conn, listed []api.
 	}
 
 	var asked []*directory
+	// Revived also asks for the removals of directories that the peer has in use again. RemovalAmong, below, decides
+	// whether such a removal still counts.
 	filter := api.SharedFilter{Pool: s.peer.PoolThere(), Revived: true}
 	for _, d := range s.directories {
 		od, err := d.current()

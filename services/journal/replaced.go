@@ -77,12 +77,14 @@ func (r *replacement) notes() (replaced, forced events.ClaimNote) {
 
 // replace marks the directory as a primary that another site has replaced: further writes are refused, and the parts
 // that change the directory are stopped. note names that site, and is recorded in later claims. replace does nothing if
-// the directory is already marked, or if a guest has written to it.
+// the directory is already marked, or if a guest may have written to it since this site started. A promotion here
+// counts as such a write.
 func (r *replacement) replace(name events.DirectoryName, note events.ClaimNote) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	refusal := fault.New(fault.NotPrimary, "site %s has replaced this site as the primary; use it there, or run `%s` here",
 		note.ReplacedBy, hints.Command("failback", name.Pool+cmp.Or(name.Path, "/")))
+	// Close makes both checks: it fails if the latch is closed already, or counts as written.
 	if !r.latch.Close(refusal) {
 		return
 	}

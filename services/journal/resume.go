@@ -491,8 +491,10 @@ func (r *resumable) Abandon() { r.preventResume() }
 // binding if there is one.
 func (r *resumable) Close(ctx context.Context) error {
 	r.preventResume()
+	// The select below needs a binding even if the session has ended already, when endIf does not call the condition.
 	b := r.binding()
 	r.endIf(func() bool {
+		// Read it again under the same lock as r.resuming, so that b is the binding that a running resumption replaces.
 		b = r.bound
 		return !r.resuming
 	})

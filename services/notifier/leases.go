@@ -140,9 +140,12 @@ func (l *Leases) ObserveRecord(k Key, record lease.Record, now time.Time) *event
 	if t == nil {
 		return nil
 	}
-	// Normally the record's sequence shows that a later run (incarnation) of the service has taken the lease. But if the
-	// stream POSITIONS was recreated, its sequences start again at one. So the lease also counts as ended if another
-	// incarnation keeps renewing it while the tracked one has been silent for l.silence. No read is that stale.
+	// t.incarnation is the run of the service whose lease is tracked. record is this read, and t.record the previous one.
+	// If both name the same other incarnation and the attempt has risen, that incarnation is renewing the lease.
+	//
+	// Normally the record's sequence shows that a later incarnation has taken the lease. But if the stream POSITIONS was
+	// recreated, its sequences start again at one. So such renewals also end the tracked lease, once its holder has been
+	// silent for l.silence. That wait rules out stale reads of an earlier incarnation's renewals: no read lags so far.
 	renewedByOther := record.Incarnation != t.incarnation && record.Incarnation == t.record.Incarnation && record.Attempt > t.record.Attempt
 	if renewedByOther && now.Sub(t.lastSeen) > l.silence {
 		t.ended = true

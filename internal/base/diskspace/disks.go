@@ -52,8 +52,8 @@ func FullDisk(err error) string {
 }
 
 // WrapFull wraps an out-of-space error of the system, about files in a folder, in a [*FullError] that names the disk.
-// Other errors are returned unchanged. Such errors occur because another program can fill a disk between two
-// measurements.
+// Other errors are returned unchanged. Out-of-space errors occur although free space is measured, because another
+// program can fill a disk between two measurements.
 func WrapFull(err error, folder string) error {
 	full := &FullError{Where: "the disk of " + folder, Problem: "is full"}
 	switch {

@@ -37,6 +37,7 @@ func (r *Runner) restore(ctx context.Context, request api.BackupRestoreRequest, 
 			return fault.New(fault.NotPrimary, "directory %s is not primary at this site: restore into a new directory", r.cfg.Directory)
 		}
 		defer j.repository.pin(request.ID)()
+		// The caller's reply (see awaitBegin) waits for j.prepared, so the backup is pinned by the time of the reply.
 		close(j.prepared)
 
 		opened, err := j.repository.open(ctx)
@@ -60,6 +61,8 @@ func (r *Runner) restore(ctx context.Context, request api.BackupRestoreRequest, 
 		if err := work.plan(ctx, b, request.Image); err != nil {
 			return err
 		}
+		// The reply also waits for j.begun, but at most for beginTimeout. So it can show an error in opening the repository
+		// or in planning, and yet a slow repository does not delay it for long.
 		close(j.begun)
 
 		if resumable {

@@ -123,9 +123,12 @@ func (f *Filler) Run(ctx, opening context.Context, images ...Image) (Failure, er
 	return Failure{}, nil
 }
 
-// create creates an empty image under its temporary name, and sets its metadata. It does nothing if an earlier run has
-// written the image. The request to create the image uses the context opening, which lasts as long as the directory is
-// open. With ctx, a cancelled request could still take effect after the cleanup, and leave an image.
+// create creates an empty image under its temporary name, and sets its metadata. If an earlier run has written the
+// whole image, d.Written is that image's UUID, and create only adopts it.
+//
+// ctx is the caller's context, and the context opening lasts as long as the directory is open. The request to create
+// the image uses opening, so that cancelling ctx does not abandon it. An abandoned request could still take effect
+// after the cleanup, and leave an image.
 func (f *Filler) create(ctx, opening context.Context, d *draft) error {
 	if d.Written != "" {
 		// d.temporary stays empty, so that discard keeps the image after a failure: its siblings may already have their names.
@@ -133,7 +136,8 @@ func (f *Filler) create(ctx, opening context.Context, d *draft) error {
 		return nil
 	}
 
-	// d gets the UUID only on success, because a creation that fails passes its UUID on to the next image.
+	// The UUID derives from the store's next image ID, which a failed creation does not use up. So d gets the UUID only on
+	// success. Otherwise it could name an unrelated image that is created later.
 	created := *d
 	nameTemporarily := func(uuid string) string {
 		created.uuid = uuid

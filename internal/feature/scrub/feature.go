@@ -93,9 +93,12 @@ func (d *Directory) FollowLocal(ctx context.Context, own *host.Copy, nameOf func
 	c := hosted{own, d}
 	d.openLocal.Store(own)
 	defer d.openLocal.Store(nil)
+	// c pairs the open copy own with its directory's scrubbers, and local holds the operations that a scrub needs on it.
+	// uncounted hides its count of repairs, because the directory's mirrored store reports the same count.
 	local := c.scrubbed()
 	local.Repairs = uncounted{c.Repairs}
 	local.Ranges = func() []string { return c.damagedRanges(nameOf) }
+	// d.local is the scrubber for local images. With nil, it has no other copies whose scrubs it directs.
 	d.local.Run(ctx, local, nil)
 }
 

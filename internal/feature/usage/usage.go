@@ -265,6 +265,8 @@ func (m *measurement) addCopy(ctx context.Context, folder string) error {
 			space.HistoryBytes = space.OtherBytes
 			space.OtherBytes = 0
 		}
+		// Inode is set only for a file with several hard links, which another copy may share. Such a file is listed
+		// separately, so that the overview can count it only once.
 		if f.Inode != 0 {
 			out.Linked[f.Inode] = space
 			return

@@ -32,6 +32,8 @@ func (m *Move) assessLosses(ctx context.Context) {
 				t.others.MayWrite = others.MayWrite
 			default:
 				t.others, errs[i] = m.Here.AskPeers(ctx, t.here.Directory)
+				// AskPeers does not wait for a sole peer that is the lost primary. So with one peer, an empty result does not
+				// prove that the peer takes no writes.
 				t.askedPeers = errs[i] == nil && len(m.peers) > 1
 			}
 			return nil

@@ -32,7 +32,8 @@ func NamesakeSplit(name events.DirectoryName, n api.Namesake, order api.Order, f
 		offer(s.Ours, s.Theirs, hints.Place{}, hints.ReplaceNamesake(name, there, s.Ours.Site))
 	}
 
-	// The choice to prefer comes first.
+	// The choice to prefer must come first. If there are two, the first keeps the namesake and the second keeps ours, so
+	// they are reversed when ours is preferred. api.Older means that the namesake is older than ours.
 	switch {
 	case len(choices) == 0:
 	case len(choices) == 1:

@@ -92,6 +92,9 @@ func (l *Log) Counts() (_ Counts, inUse bool) {
 // [Log.Drain] first.
 func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint64, entries int) (uint64, error) {
 	m := message{subject, data, last + 1}
+	// There are three routes. frameFirst writes to the ring and returns before the journal has the message. journalFirst
+	// appends to the journal, and then writes to the ring. bypass uses only the journal. entries serves only this choice:
+	// many entries in one message show a deep client queue, which gains nothing from an early return.
 	route := l.chooseRoute(len(data), entries)
 	if route == frameFirst {
 		if err := l.awaitQueue(ctx, func() bool { return l.queueTakes(len(data)) }); err != nil {

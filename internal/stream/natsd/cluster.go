@@ -160,6 +160,8 @@ func shortenElections() bool {
 	// heartbeat after a write, so two intervals and any delay must fit into the shortest election timeout.
 	leaderHeartbeat = 500 * time.Millisecond
 	lostQuorumCheck = time.Second
+	// Zero stands for the default failure timeout of 3 s. Election timeouts are then 1.5 to 3 s, and a leader counts its
+	// quorum as lost after 4 s.
 	setElections(0)
 	return true
 }

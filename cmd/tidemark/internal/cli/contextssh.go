@@ -52,6 +52,7 @@ func (c *cli) draftFromLogin(text string) (d contexts.Draft, _ error) {
 	}
 	signer := sshsigner.Signer{Login: login.String()}
 	defer signer.Close()
+	// If the login fails, hello is empty. The error is returned at the end, with a draft that must not be used.
 	hello, err := signer.Hello()
 	d.Context = contexts.Context{
 		URLs: strings.Split(hello.URL, ","), SSH: signer.Login, Site: hello.Site, SiteUUID: hello.UUID, Role: grants.RoleOperator,

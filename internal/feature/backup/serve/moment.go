@@ -54,6 +54,7 @@ func (m *moment) addSelector(selector string) error {
 	defer m.mu.Unlock()
 	next := m.pin
 	next.Selectors = append(next.Selectors, selector)
+	// Many different timestamps (@TIME) can select the same backup. They are the "times" that the error speaks of.
 	if len(next.Selectors) > selectorsMax {
 		return fault.New(fault.Usage, "that backup has been opened under too many times: write @%s", m.backup.ID)
 	}

@@ -357,6 +357,7 @@ func (s *Scheduler) describe(one store.Schedule) api.Schedule {
 func newestIsTooOld(t store.ScheduleTable, s api.Schedule, c schedule.Calendar, now time.Time) bool {
 	for _, taken := range slices.Backward(t.Snapshots) {
 		if taken.Schedule == s.Name {
+			// taken is the schedule's newest snapshot, and s.AgeSeconds is the age of that snapshot.
 			age := time.Duration(s.AgeSeconds * float64(time.Second))
 			made := min(taken.Due, events.InstantOf(now.Add(-age)))
 			return now.After(c.Deadline(made.Time(), lateTimeout))

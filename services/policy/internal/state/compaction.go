@@ -248,6 +248,7 @@ func (c *Compaction) Facts() ([]events.KeptFact, error) {
 // dropped).
 func (c *Compaction) records() (all []events.Fact) {
 	s := c.state
+	// The seats of each directory, including the directories whose removal is complete.
 	for _, directories := range []map[events.DirectoryID]*Directory{s.Directories, s.Forgotten} {
 		for _, id := range slices.Sorted(maps.Keys(directories)) {
 			all = append(all, directories[id].restated())
@@ -273,6 +274,7 @@ func (c *Compaction) records() (all []events.Fact) {
 		all = append(all, &events.PathExcluded{Pool: at.Pool, Path: at.Path})
 	}
 
+	// The results of each directory's answered requests.
 	for _, id := range slices.Sorted(maps.Keys(s.Assignments)) {
 		f := s.Assignments[id].restated(id)
 		d := c.described[id]

@@ -243,6 +243,8 @@ func (in *Inbox) claimPending(tag events.Tag) bool {
 func (in *Inbox) markSafe(p events.Position) (awaitsClaim bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+	// safeTag is the tag of the source's latest report, even if nothing is marked below. With it, put detects a full inbox
+	// that waits for that tag's claim, and so would never drain.
 	if in.safeTag != p.Tag() {
 		in.safeTag = p.Tag()
 		in.changed.Notify()

@@ -185,7 +185,9 @@ func (f *feeder) follow(ctx context.Context) error {
 	if f.vault == nil {
 		if err := f.fill(ctx); err != nil {
 			f.update(func(d *directory) {
-				d.needed = applier.Everything // without a vault, the whole journal may be trimmed
+				// The journal is needed only after the position d.needed, and Everything is the highest position. So without a
+				// vault, no entry is needed, and everything may be trimmed.
+				d.needed = applier.Everything
 				d.starved = nil
 			})
 			return fmt.Errorf("copy the replica into a new vault: %w", err)

@@ -154,11 +154,13 @@ func (rp *Repairer) replace(ctx context.Context) (err error) {
 	}.Run(ctx)
 }
 
-// swap marks the staging copy as the replacement of old, whose files are kept if they have writes that the owner lacks.
+// swap marks the staging copy as the replacement of old, the standby's present copy. That copy is a Donor because the
+// resync could reuse its data. Its files are kept if they have writes that the owner lacks.
 func (rp *Repairer) swap(ctx context.Context, staging *store.Store, old *follow.Donor) error {
 	if err := old.CheckReplacement(staging); err != nil {
 		return err
 	}
+	// The fencing token is revoked if this node has lost its seat for the directory. It must then not replace the copy.
 	if err := rp.dir.Token.Check(ctx); err != nil {
 		return err
 	}
@@ -169,6 +171,7 @@ func (rp *Repairer) swap(ctx context.Context, staging *store.Store, old *follow.
 	if err != nil {
 		return err
 	}
+	// "InJournal" means that the new copy keeps the journal that it has followed, instead of needing a new one.
 	return staging.BecomeReplacementInJournal(keep)
 }
 
