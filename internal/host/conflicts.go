@@ -134,8 +134,11 @@ func OpenConflicts(fsys vfs.FS, dir string, log *slog.Logger) *Conflicts {
 	}
 	for _, folder := range folders {
 		kept, err := openReplaced(fsys, folder)
-		if errors.Is(err, store.ErrNotFound) { // its removal was interrupted
-			err = fsys.RemoveAll(folder)
+		if errors.Is(err, store.ErrNoStore) { // its removal was interrupted
+			if err := fsys.RemoveAll(folder); err != nil {
+				log.Error("the rest of a replaced copy cannot be removed", "folder", folder, "error", err)
+			}
+			continue
 		}
 		if err != nil {
 			log.Error("conflict images cannot be shown", "folder", folder, "error", err)

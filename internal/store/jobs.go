@@ -164,7 +164,8 @@ func (js *Jobs) adopt(all []Job) error {
 		}
 		clone, parent, err := js.pair(j)
 		if err != nil {
-			return corrupt("job %v is ready: %w", j.ID(), err)
+			// The cause is not wrapped, because its ErrNotFound would tell the callers of Open that there is no store.
+			return corrupt("job %v is ready: %v", j.ID(), err)
 		}
 		parent.servedBy.Store(clone)
 	}

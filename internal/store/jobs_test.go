@@ -348,3 +348,12 @@ func TestPowerCutAtEveryStepOfACommitLeavesItsCheckpoint(t *testing.T) {
 		}
 	}
 }
+
+// Open loads the jobs with adopt. Its callers take ErrNotFound for an empty folder, which they may remove or fill.
+func TestReadyJobWithoutImagesIsDamageAndNotAbsence(t *testing.T) {
+	_, st := withSnapshots(t)
+	job := Job{Intent: events.JobCreated{Type: events.JobActiveCommit, Image: 99}, Parent: 1, Ready: JobTransition{Position: 1}}
+	if err := st.jobs.adopt([]Job{job}); fault.CodeOf(err) != fault.Corrupt || errors.Is(err, ErrNotFound) {
+		t.Errorf("the error has the code %q, and matches ErrNotFound: %v", fault.CodeOf(err), errors.Is(err, ErrNotFound))
+	}
+}

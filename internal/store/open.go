@@ -296,7 +296,7 @@ func erase(fsys vfs.FS, dir string) error {
 // is deleted last.
 const removedName = "removed"
 
-// ErrNoStore is matched only by the error for a folder without a store. [ErrNotFound] can also be the cause of damage.
+// ErrNoStore is matched only by the error for a folder without a store. [ErrNotFound] also stands for missing images and layers.
 var ErrNoStore = errors.New("no store there")
 
 // ErrLost is matched by the error for a folder that has a store's files but not its metadata. These were lost, are not
