@@ -192,6 +192,11 @@ func (c *Client) receive(msg *nats.Msg) {
 		src.shared = frame.Shared
 		src.crowded = frame.Crowded
 		src.queued = int(min(uint64(frame.Queued), uint64(len(c.feeds))))
+		// A source that shares by bytes builds a frame after its wait, so even the first frame that has waited can bring
+		// late heads. [Feed.heldSince] must know of the wait before they are delivered.
+		if frame.Shared && frame.Waited && !before.IsZero() {
+			src.waitedAt = src.lastSeen
+		}
 	}
 	queued := c.queuedBeside(nil)
 	c.mu.Unlock()
