@@ -84,8 +84,11 @@ func TestBothSidesWritten(t *testing.T) {
 	for _, p := range []*party{east, west} {
 		sitetest.Eventually(t, p.at.Node.Site.Name+" shows the split brain", func() bool {
 			s := p.status().Split
-			shown[p] = s // any comparison lacks the peer's objects if the request for them times out
-			return s != nil && s.Theirs.Entries > 0 && s.Ours.Entries > 0 && s.Theirs.Objects+s.Ours.Objects >= one.Objects+two.Objects
+			shown[p] = s                       // any comparison lacks the peer's objects if the request for them times out
+			if s == nil || !s.Theirs.Primary { // a comparison that overlaps the promotion can still have west's earlier role
+				return false
+			}
+			return s.Theirs.Entries > 0 && s.Ours.Entries > 0 && s.Theirs.Objects+s.Ours.Objects >= one.Objects+two.Objects
 		})
 	}
 	demandSplit(t, shown[east], common, one, two)
