@@ -89,9 +89,11 @@ func (p player) play(ctx context.Context, scenario string) (result, error) {
 		return result{}, fmt.Errorf("the simulator needs user namespaces; allow them, or run it as root: %w", err)
 	}
 	watched, stop := context.WithCancel(ctx)
-	defer stop()
-	go quitIfHung(watched, cmd.Process, &out.printed)
+	hangs := make(chan string, 1)
+	go func() { hangs <- quitIfHung(watched, cmd.Process, &out.printed) }()
 	err := cmd.Wait()
+	stop()
+	hang := <-hangs
 	r := result{scenario: scenario, timeline: out.text, cpu: cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()}
 	if broken := invariantLine.Find(out.text); broken != nil {
 		r.finding = "safe/invariant: " + string(broken)
@@ -105,8 +107,8 @@ func (p player) play(ctx context.Context, scenario string) (result, error) {
 		r.finding = string(failure[2])
 	case len(out.text) > timelineBytesMax:
 		r.finding = "crash: the processes log without end"
-	case bytes.Contains(out.text, []byte("SIGQUIT: quit")):
-		r.finding = "crash: simulated time stands still; the timeline ends with all stacks"
+	case hang != "":
+		r.finding = fmt.Sprintf("crash: simulated time stands still, because %s, in %s; the timeline ends with all stacks", hang, hungIn(out.text))
 	default:
 		r.finding = fmt.Sprintf("crash: %s (%v)", crashLine.Find(out.text), err)
 	}
