@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"sync"
 	"time"
 
 	"tidemark/events"
@@ -131,18 +130,17 @@ func submit(ctx context.Context, o Options, dev nbd.Device, safe bool) (float64,
 		slots <- nil
 	}
 	var writes int
-	var wait sync.WaitGroup
 	for end := time.Now().Add(o.Duration); time.Now().Before(end); writes++ {
 		if err := <-slots; err != nil {
 			return 0, fmt.Errorf("write: %w", err)
 		}
-		wait.Add(1)
-		dev.Write(ctx, block, rand.Uint64N(blocks)*uint64(o.Block), safe, func(err error) {
-			slots <- err
-			wait.Done()
-		})
+		dev.Write(ctx, block, rand.Uint64N(blocks)*uint64(o.Block), safe, func(err error) { slots <- err })
 	}
-	wait.Wait()
+	for range o.Depth { // the writes that are still in flight
+		if err := <-slots; err != nil {
+			return 0, fmt.Errorf("write: %w", err)
+		}
+	}
 	return float64(writes) / o.Duration.Seconds(), nil
 }
 

@@ -2,11 +2,15 @@ package bench
 
 import (
 	"context"
+	"errors"
+	"io"
 	"log/slog"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"tidemark/internal/harness/sitetest/tier"
+	"tidemark/internal/nbd"
 )
 
 // Each measurement runs once, small: it must work, and every figure must be one.
@@ -39,4 +43,21 @@ func TestMedian(t *testing.T) {
 	if got := median(nil); got != 0 {
 		t.Errorf("median of nothing is %v", got)
 	}
+}
+
+// failingDevice takes a second for each write, and then fails it.
+type failingDevice struct{ nbd.Device }
+
+func (failingDevice) Write(_ context.Context, _ []byte, _ uint64, _ bool, done func(error)) {
+	<-time.After(time.Second)
+	done(io.ErrClosedPipe)
+}
+
+func TestErrorOfALastWriteFailsTheRound(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := Options{Block: 512, Size: 4096, Depth: 4, Duration: time.Second}
+		if rate, err := submit(t.Context(), o, failingDevice{}, false); !errors.Is(err, io.ErrClosedPipe) {
+			t.Errorf("%v writes per second, and the error %v", rate, err)
+		}
+	})
 }
