@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -199,6 +200,61 @@ func TestPowerCutExplainsOnlyHolesAfterTheSnapshot(t *testing.T) {
 			t.Errorf("%s: alarm: %t, %+v", name, alarm, found.LostRecords)
 		}
 	}
+}
+
+// The server syncs neither the blocks that it removes nor their removal, so a power cut can bring them back with holes.
+func TestRemovedBlocksThatReturnAreNoDamage(t *testing.T) {
+	tier.Medium(t)
+	t.Parallel()
+	m, stream := usedMember(t)
+	awaitFirst := func(first uint64) {
+		until(t, "n1 has applied the purge", func(context.Context) error {
+			if streams := m.streams(); len(streams) != 1 || streams[0].State.FirstSeq != first || streams[0].State.LastSeq != 14 {
+				return fmt.Errorf("%+v", streams)
+			}
+			return nil
+		})
+	}
+	blocksOf := func(dir string) string { return filepath.Join(jsfile.StreamFolder(dir, inspectedStream), "msgs") }
+	untrimmed := blocksOf(folderAfterKill(t, m)) // 1.blk to 4.blk, with four messages each
+
+	// The snapshot's last message is trimmed. So a start after a kill removes all blocks, and replays the log into new ones.
+	until(t, "it is trimmed", func(ctx context.Context) error { return stream.Purge(ctx, jetstream.WithPurgeSequence(9)) })
+	awaitFirst(9)
+	killed := folderAfterKill(t, m)
+	m.server.Stop()
+	if err := errors.Join(os.RemoveAll(m.cfg.Dir), os.CopyFS(m.cfg.Dir, os.DirFS(killed))); err != nil {
+		t.Fatal(err)
+	}
+	until(t, "it runs again", m.revive)
+	until(t, "it has cut the stream back", func(context.Context) error {
+		if left := must(filepath.Glob(filepath.Join(blocksOf(m.cfg.Dir), "[1-4].blk")))(t); len(left) > 0 {
+			return fmt.Errorf("%v", left)
+		}
+		return nil
+	})
+	awaitFirst(9)
+	m.server.Stop() // it takes a snapshot
+	kept := must(filepath.Glob(filepath.Join(blocksOf(m.cfg.Dir), "*.blk")))(t)
+
+	for name, lose := range map[string]func(block []byte) []byte{
+		"1.blk": func(b []byte) []byte { clear(b[4096:8192]); return b }, // trimmed
+		"3.blk": func(b []byte) []byte { return b[:firstRecordBytes(b)] },
+		"4.blk": func(b []byte) []byte { return b },
+	} {
+		block := lose(must(os.ReadFile(filepath.Join(untrimmed, name)))(t))
+		if err := os.WriteFile(filepath.Join(blocksOf(m.cfg.Dir), name), block, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if found := must(inspectStore(m.cfg, true))(t); found.Any() || len(jsfile.DamagedCopies(m.cfg.Dir)) > 0 {
+		t.Errorf("%+v, and copies in %v", found.LostRecords, jsfile.DamagedCopies(m.cfg.Dir))
+	}
+	if left := must(filepath.Glob(filepath.Join(blocksOf(m.cfg.Dir), "*.blk")))(t); !slices.Equal(left, kept) {
+		t.Errorf("the blocks are %v, want %v", left, kept)
+	}
+	until(t, "it runs again", m.revive)
+	awaitFirst(9)
 }
 
 func TestInspectionFindsLostRecords(t *testing.T) {

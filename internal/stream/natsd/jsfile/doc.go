@@ -16,7 +16,8 @@
 //   - copy.go, [CutAtHole]: Does a single server still keep the blocks after a hole, and take the missing messages for
 //     deleted? Are a Raft log's proposals still numbered like the stream's messages, except after a failed one?
 //   - storeformat.go, raft.go: Is there a new flag in a record, or a new operation that carries messages?
-//   - inspect.go: Does a member still cut its stream back to the snapshot, and replay its log?
+//   - inspect.go, leftovers.go: Does a member still cut its stream back to the snapshot, and replay its log? Do later
+//     blocks still have later messages?
 //   - texts.go: Is there a new way in which the server stops storing, and says so only in its log?
 //   - checkPurgeSpace in package bus: Does a purge still deadlock the server if a full disk takes only a part of its
 //     tombstones? Does a purge up to the start of a block still write none? The scenario trim-on-a-full-disk tries both.

@@ -315,12 +315,11 @@ func (l *raftLog) compare(s *streamSpan, folder string) {
 // replaysAfter reports whether the stream's Raft log can replay all of the stream's messages after a sequence. If so, a
 // hole after that sequence is normal: a cluster member syncs a stream's block files only when it takes a snapshot, so a
 // power cut can leave holes anywhere among the later messages.
-func (s Store) replaysAfter(stream string, sequence uint64) (bool, error) {
-	folders, err := RaftLogs(s.Dir)
-	if err != nil || folders[stream] == "" {
-		return false, err
+func (c *storeCheck) replaysAfter(stream string, sequence uint64) (bool, error) {
+	if c.raftLogs[stream] == "" {
+		return false, nil
 	}
-	log, err := scanRaftLog(folders[stream], s.Decode)
+	log, err := scanRaftLog(c.raftLogs[stream], c.Decode)
 	if err != nil || log.damage != "" || log.first == 0 {
 		return false, err
 	}

@@ -26,14 +26,18 @@ import (
 //   - It cuts a block off at the first invalid record, and a Raft log at the first entry that it cannot read.
 //   - It forgets its vote if it cannot read it, and skips a stream whose configuration it cannot read.
 //
-// So Check refuses the store after a system error, and saves copies of the blocks with invalid records. It reads
-// only what a start reads anyway: of a journal that was closed cleanly, that is the last block.
+// So Check refuses the store after a system error, and saves copies of the blocks with invalid records. It also moves
+// away the blocks that a power cut has brought back (leftovers.go). It reads only what a start reads anyway: of a
+// journal that was closed cleanly, that is the last block.
 func (s Store) Check() error { return (&storeCheck{Store: s}).run() }
 
 // run restores the files that the server deleted during a failed start, checks every file of the store, and checks that
 // files can be created there. An error means that the server must not be started.
 func (c *storeCheck) run() error {
 	err := c.restorePins()
+	if err == nil {
+		c.raftLogs, err = RaftLogs(c.Dir)
+	}
 	if err == nil {
 		err = c.checkPath(StoreFolder(c.Dir))
 	}
@@ -79,6 +83,7 @@ type storeCheck struct {
 	Store
 	thorough bool               // also reads the blocks that the server's start skips
 	onBlock  func(checkedBlock) // is called with each block of a stream that was read, in order; it may be nil
+	raftLogs map[string]string  // the folder of each stream's Raft log
 	buffer   bytes.Buffer
 }
 
@@ -174,6 +179,9 @@ func (c *storeCheck) checkBlocks(dir string) error {
 		if indexed {
 			numbers = numbers[len(numbers)-1:] // only the last block is read, when the journal is opened
 		}
+	}
+	if numbers, err = c.moveLeftovers(name, files, numbers); err != nil {
+		return err
 	}
 	firstUnsynced := numbers[len(numbers)-1] // a crash can tear this block and the later ones
 	if synced, err := marker.read(); err == nil {
