@@ -267,6 +267,12 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 	d.peerCopies.setFullDisk(at.Peer.Peer, fullDisk)
 	od.yieldIfReplaced(ctx, at.Peer, theirs)
 
+	// The peer's list is older than its history, so the peer may have been promoted in between.
+	if !primary && host.Owns(theirs, at.Peer.Peer) {
+		status, _ := api.DirectoryStatus.Call(ctx, api.ToHost(at.Conn, at.Directory), api.Nothing{}) // without an answer, the list counts
+		primary = status.Role == events.Master
+	}
+
 	// The guest may run at both primaries, and each hypervisor reports to its own site only. So pass on what the peer
 	// knows of the guest, which lets this site notice that it runs twice.
 	if _, hasGuest := od.Store.Lookup(api.GuestImage); hasGuest && primary {

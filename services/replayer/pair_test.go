@@ -22,7 +22,8 @@ import (
 // party is a site with both services that hold directories, and one directory. The test
 // plays policy and notifier.
 type party struct {
-	others sync.Map // the ids of further directories, by path
+	others       sync.Map    // the ids of further directories, by path
+	listsReplica atomic.Bool // its list of directories shows a replica, whatever the role
 
 	t         testing.TB
 	at        *sitetest.Site
@@ -60,7 +61,11 @@ func newPartyAt(t testing.TB, at *sitetest.Site, id events.DirectoryID) *party {
 			return d, nil
 		}),
 		rpc.On(api.SharedList.At("vms").Subject(), func(context.Context, api.PoolFilter) ([]api.Directory, error) {
-			return []api.Directory{p.directory()}, nil
+			d := p.directory()
+			if p.listsReplica.Load() {
+				d.Role = events.Slave
+			}
+			return []api.Directory{d}, nil
 		}))
 	if err != nil {
 		t.Fatal(err)

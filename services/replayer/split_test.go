@@ -84,11 +84,8 @@ func TestBothSidesWritten(t *testing.T) {
 	for _, p := range []*party{east, west} {
 		sitetest.Eventually(t, p.at.Node.Site.Name+" shows the split brain", func() bool {
 			s := p.status().Split
-			shown[p] = s                       // any comparison lacks the peer's objects if the request for them times out
-			if s == nil || !s.Theirs.Primary { // a comparison that overlaps the promotion can still have west's earlier role
-				return false
-			}
-			return s.Theirs.Entries > 0 && s.Ours.Entries > 0 && s.Theirs.Objects+s.Ours.Objects >= one.Objects+two.Objects
+			shown[p] = s // any comparison lacks the peer's objects if the request for them times out
+			return s != nil && s.Theirs.Entries > 0 && s.Ours.Entries > 0 && s.Theirs.Objects+s.Ours.Objects >= one.Objects+two.Objects
 		})
 	}
 	demandSplit(t, shown[east], common, one, two)
@@ -122,6 +119,26 @@ func TestBothSidesWritten(t *testing.T) {
 		if n := p.told(events.Diverged); n > 2 || n == 0 || p == west && n != 1 { // east: as a primary, and as a follower
 			t.Errorf("%s told of it %d times", p.at.Node.Site.Name, n)
 		}
+	}
+}
+
+// A comparison reads the peer's role before its history, and the peer may be promoted in between.
+func TestSplitBrainShowsAPeerThatWasJustPromoted(t *testing.T) {
+	tier.Medium(t)
+	t.Parallel()
+	east, west := levelPair(t)
+	west.release()
+	east.write("disk0", []byte("east"), 0)
+	west.listsReplica.Store(true)
+	west.own(events.TagForced)
+	west.write("disk0", []byte("west"), 0)
+	var s *api.Split
+	sitetest.Eventually(t, "east sees west's write", func() bool {
+		s = east.status().Split
+		return s != nil && s.Theirs.Entries > 0
+	})
+	if !s.Theirs.Primary {
+		t.Errorf("west is shown as a replica: %+v", s.Theirs)
 	}
 }
 
