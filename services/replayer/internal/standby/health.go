@@ -179,6 +179,13 @@ func (h *healthReporter) updateRegistration(ctx context.Context, condition event
 	lagBytes := reached - min(reached, mark.Bytes)
 	limit := cmp.Or(h.heads.JournalLimit.Load(), follow.UnlimitedBytes)
 	wanted := (connected || own != nil) && follow.JournalShouldWait(connected, condition, lagBytes, limit)
+	// A standby that is cut off from the owner gets no heads, and so sees no lag. It must not ask again and again for
+	// messages that it cannot read, or that have been trimmed. The check uses the logged mark, because the journal of a
+	// busy directory may be trimmed past each checkpoint of a standby for which it does not wait.
+	wasDisconnected := known && !connected
+	if wasDisconnected && wanted {
+		wanted = journalContinues(ctx, own, own.Applier.Marks().Logged, h.dir.Timeouts.OwnerRequest)
+	}
 	ofOtherRelease := known && record.Reads != events.RevisionNewest
 	if wanted != connected || ofOtherRelease {
 		reconnect := wanted && !connected
@@ -187,7 +194,6 @@ func (h *healthReporter) updateRegistration(ctx context.Context, condition event
 		}
 	}
 
-	wasDisconnected := known && !connected
 	isDisconnected := !wanted && condition != events.CopyAbsent
 	h.mu.Lock()
 	dropped := h.dropped || wasDisconnected || isDisconnected
