@@ -1,7 +1,6 @@
 package policy
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -67,7 +66,8 @@ func (w *endWatcher) run(ctx context.Context) {
 // directories, and offers has the same directories grouped by name.
 func (w *endWatcher) check(ctx context.Context, pool string, listings []*state.Listing, offers []state.Offer) (err error) {
 	orphans := statelog.Get(w.stateLog, func(st *state.State) []state.Orphan { return st.Orphans(pool, offers) })
-	w.askPeers(ctx, orphans, listings)
+	w.askPeers(ctx, orphans, listings, false)
+	w.askPeers(ctx, orphans, listings, true)
 	for _, o := range orphans {
 		if o.End != nil {
 			err = errors.Join(err, w.settle(ctx, o, listings))
@@ -78,20 +78,26 @@ func (w *endWatcher) check(ctx context.Context, pool string, listings []*state.L
 
 // askPeers asks each peer that answered its listing whether the orphans' directories were removed by their primaries.
 // It stores the site and time of each reported removal in that orphan's field End, unless End is already set.
-func (w *endWatcher) askPeers(ctx context.Context, orphans []state.Orphan, listings []*state.Listing) {
+//
+// With revived, a removal counts even if the peer has a copy of the directory again, as it does seconds later if it
+// mirrors a former primary's copy. Such a record may be old, so it is asked for only if the host has just heard of a removal.
+func (w *endWatcher) askPeers(ctx context.Context, orphans []state.Orphan, listings []*state.Listing, revived bool) {
 	for _, l := range listings {
 		var unknown []string // the histories whose end is not known yet
 		for _, o := range orphans {
-			if o.End == nil {
+			if o.End == nil && (o.Ending || !revived) {
 				unknown = append(unknown, o.History)
 			}
 		}
 		if l.Err != nil || len(unknown) == 0 {
 			continue
 		}
-		removed, _ := w.remote.RemovedAt(ctx, l.Peer, unknown...) // after an error, the next check asks again
+		removed, _ := w.remote.RemovedAt(ctx, l.Peer, revived, unknown...) // after an error, the next check asks again
 		for i, o := range orphans {
-			orphans[i].End = cmp.Or(o.End, remote.EndIn(removed, o.Offer.Name, o.History))
+			if end := remote.EndIn(removed, o.Offer.Name, o.History); end != nil && o.End == nil {
+				orphans[i].End = end
+				orphans[i].EndMayBeOld = revived
+			}
 		}
 	}
 }

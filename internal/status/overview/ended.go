@@ -63,10 +63,11 @@ func (row Row) endWarnings() []Warning {
 		"site %s removed the directory, and this copy may hold the last of its data", row.Ended.Site))
 }
 
-// absenceHint is the advice for a replica whose directory no peer has, although none has recorded its removal.
+// absenceHint is the advice for a replica that has not ended, although its peers no longer have the directory, or
+// have only replicas without a primary.
 func (row Row) absenceHint() hints.Advice {
 	name := hints.Directory(row.Directory)
-	do := hints.Do("no peer has it or has recorded its removal, so decide whether it is lost or unwanted; see what they have",
+	do := hints.Do("no peer has a copy that it can follow, so decide whether it is lost or unwanted; see what they have",
 		hints.Here("mirror", "available", row.Pool()))
 	if !row.Unpromotable {
 		do = do.Or("make this copy the primary", hints.Here("mirror", "promote", "--force", name))

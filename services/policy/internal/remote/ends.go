@@ -19,8 +19,9 @@ import (
 const courtesyTimeout = 2 * time.Second
 
 // RemovedAt asks a peer which of some directories have been removed by their primaries, and returns those. The
-// directories are given by their history IDs, which all copies of a directory share.
-func (c *Client) RemovedAt(ctx context.Context, peer events.PeerAdded, histories ...string) ([]api.SharedDirectory, error) {
+// directories are given by their history IDs, which all copies of a directory share. revived is as in
+// [api.SharedFilter].
+func (c *Client) RemovedAt(ctx context.Context, peer events.PeerAdded, revived bool, histories ...string) ([]api.SharedDirectory, error) {
 	nc, err := c.connect(peer, grants.ConnectionFor("tidemark trees", peer.Pool)) // see listPeer
 	if err != nil {
 		return nil, err
@@ -28,7 +29,7 @@ func (c *Client) RemovedAt(ctx context.Context, peer events.PeerAdded, histories
 	defer nc.Close()
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.List)
 	defer cancel()
-	return api.RemovedAt(ctx, nc, peer, histories...)
+	return api.Removals(ctx, api.ToSite(nc), api.SharedFilter{Pool: peer.PoolThere(), Removed: histories, Revived: revived})
 }
 
 // ClaimsOf returns the tags of a peer's copy, oldest first.
@@ -51,7 +52,7 @@ func (c *Client) ClaimsOf(ctx context.Context, of state.OfferedCopy) ([]events.T
 func (c *Client) EndAt(ctx context.Context, site string, name events.DirectoryName, history string) *events.DirectoryEnd {
 	found := make(chan *events.DirectoryEnd, 1) // a channel, because the call may outlast askBriefly
 	c.askBriefly(ctx, name.Pool, []string{site}, func(ctx context.Context, peer events.PeerAdded) {
-		removed, _ := c.RemovedAt(ctx, peer, history) // without an answer, the directory counts as not removed
+		removed, _ := c.RemovedAt(ctx, peer, false, history) // without an answer, the directory counts as not removed
 		select {
 		case found <- EndIn(removed, name, history):
 		default:

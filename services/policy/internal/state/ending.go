@@ -9,13 +9,18 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// Orphan is a replica that has ended, or whose primary no peer claims to be, with all that decides its fate.
+// Orphan is a replica that has ended, whose primary no peer claims to be, or whose host has heard of the directory's
+// removal. It has all that decides the replica's fate.
 type Orphan struct {
 	ID      events.DirectoryID
 	History string
 	Offer   Offer // what the peers have under its name
 	// End is the removal that this site or a peer has recorded, or nil.
 	End *events.DirectoryEnd
+	// EndMayBeOld is set if End is from a peer that has a copy of the directory again.
+	EndMayBeOld bool
+	// Ending is set if its host has reported that the primary removes the directory.
+	Ending bool
 	// Host is the status of its copy, or zero if no host has that open.
 	Host api.Status
 	// Claims are the tags of each of its [Orphan.Primaries] that has answered, oldest first.
@@ -46,6 +51,20 @@ func (o Orphan) isRevived() bool {
 	})
 }
 
+// hasOnlyFormerPrimaries reports whether each peer that lists itself as the orphan's primary has been replaced, and the
+// copy has gone on with the successor. That peer then lacks the copy's last tag.
+func (o Orphan) hasOnlyFormerPrimaries() bool {
+	last := o.Host.Position.Position.Tag()
+	isLast := func(t events.TagClaimed) bool { return t.Tag == last }
+	mayBePresent := func(tags []events.TagClaimed) bool {
+		replaced := len(tags) > 0 && tags[len(tags)-1].Note().ReplacedBy != ""
+		return !replaced || slices.ContainsFunc(tags, isLast)
+	}
+	isPromoting := func(c OfferedCopy) bool { return c.Promoting }
+	known := last != 0 && len(o.Claims) == len(o.Primaries())
+	return known && !slices.ContainsFunc(o.Claims, mayBePresent) && !slices.ContainsFunc(o.Offer.Copies, isPromoting)
+}
+
 // hasPrimary reports whether a peer is, or is becoming, the primary of one of some histories.
 func (o Offer) hasPrimary(histories ...string) bool {
 	return slices.ContainsFunc(o.Copies, func(c OfferedCopy) bool {
@@ -70,22 +89,22 @@ func (s *State) PoolsWithReplicas() (pools []string) {
 	return pools
 }
 
-// Orphans returns the replicas of a pool that have ended (their primary has removed the directory), or for which no
-// peer lists a primary. offers are the peers' directories, grouped and sorted by name as [OffersOf] returns them.
+// Orphans returns the replicas of a pool that have ended (their primary has removed the directory), that are about to,
+// or for which no peer lists a primary. offers are the peers' directories, grouped and sorted by name as [OffersOf] returns them.
 func (s *State) Orphans(pool string, offers []Offer) (all []Orphan) {
 	byPath := func(o Offer, path string) int { return strings.Compare(o.Name.Path, path) }
 	for id, d := range s.Directories {
 		if d.Name.Pool != pool || !d.mayEnd() {
 			continue
 		}
-		o := Orphan{ID: id, History: s.identityOf(d), Offer: Offer{Name: d.Name}, End: d.End()}
+		o := Orphan{ID: id, History: s.identityOf(d), Offer: Offer{Name: d.Name}, End: d.End(), Ending: s.Measures[id].Ending}
 		if i, found := slices.BinarySearchFunc(offers, d.Name.Path, byPath); found {
 			o.Offer = offers[i]
 		}
 		// The "" also matches a primary that reports no history, because that may be this replica's primary. A replica
 		// whose own history is not known yet never counts as lacking one.
 		lacksPrimary := !o.Offer.hasPrimary(o.History, "") && s.HistoryOf(id) != ""
-		if d.HasEnded() || lacksPrimary {
+		if d.HasEnded() || o.Ending || lacksPrimary {
 			all = append(all, o)
 		}
 	}
@@ -105,14 +124,19 @@ func (s *State) DecideEnd(o Orphan, listings []*Listing, now events.Instant) (ev
 		return nil, nil
 	}
 
+	removedBySuccessor := (o.Host.Ending || d.HasEnded()) && o.hasOnlyFormerPrimaries()
 	switch {
+	case o.EndMayBeOld && !o.Host.Ending:
+		return nil, nil
+	case !d.HasEnded() && o.Offer.hasPrimary(""): // a primary that reports no history may be this replica's
+		return nil, nil
 	case d.HasEnded() && d.Settings.Ended.Kept && len(o.Primaries()) > 0:
 		// A peer is the directory's primary again, but the operator chose to keep this copy. Such a copy never follows
 		// again, and raises no warning. If it kept its name, the peer's directory would silently have no replica here. So
 		// this case goes on to the renaming below.
 	case d.HasEnded() && o.isRevived():
 		return d.WithEnd(events.DirectoryEnd{}, now), nil
-	case o.Offer.hasPrimary(o.History):
+	case o.Offer.hasPrimary(o.History) && !removedBySuccessor:
 		return nil, nil
 	case !d.HasEnded() && (s.primaryMayLive(o, listings) || o.isApplying(d.Settings)):
 		return nil, nil

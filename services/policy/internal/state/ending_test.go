@@ -23,6 +23,16 @@ func TestDecideEnd(t *testing.T) {
 			o.Claims = [][]events.TagClaimed{{{Tag: after, Reason: events.TagForced}, {Tag: 3, Reason: reason}}}
 		}
 	}
+	ending := func(tag events.Tag, note events.ClaimNote) func(*Orphan) { // a peer is primary, and its last claim is tag
+		return func(o *Orphan) {
+			claims(1, events.TagOpened)(o)
+			o.Host.Ending = true
+			o.Host.Applied = o.Host.Position
+			o.Claims[0][1].Tag = tag
+			o.Claims[0][1].SetNote(note)
+		}
+	}
+	replaced := events.ClaimNote{ReplacedBy: "east"}
 	tests := []struct {
 		name   string
 		facts  []events.Fact
@@ -36,6 +46,12 @@ func TestDecideEnd(t *testing.T) {
 		{"its last primary is silent", nil, func(o *Orphan) { o.Host.LastPrimary = "north" }, ""},
 		{"its primary is no peer", nil, func(o *Orphan) { o.Host.Primary = "south" }, ""},
 		{"it has a primary", nil, func(o *Orphan) { o.Offer.Copies = primary("h") }, ""},
+		{"the successor has removed it", nil, ending(3, replaced), "directory_configured"},
+		{"it follows a replaced primary", nil, ending(2, replaced), ""},
+		{"another primary takes writes", nil, ending(3, events.ClaimNote{}), ""},
+		{"the successor has removed it, and it has ended", []events.Fact{ended}, func(o *Orphan) { ending(3, replaced)(o); o.Host.Ending = false }, "directory_renamed"},
+		{"a primary reports no history", nil, func(o *Orphan) { o.Offer.Copies, o.Host.Ending = primary(""), true }, ""},
+		{"the removal may be old", nil, func(o *Orphan) { o.EndMayBeOld = true }, ""},
 		{"retained points", []events.Fact{&events.DirectoryConfigured{Directory: "d", Retain: 1}}, func(o *Orphan) { o.Host.Empty = true }, "directory_configured"},
 		{"ended", []events.Fact{ended}, func(*Orphan) {}, ""},
 		{"revived", []events.Fact{ended}, claims(2, events.TagForced), "directory_configured"},

@@ -409,7 +409,7 @@ func (s *State) applyMeasure(f *events.DirectoryMeasured) {
 	}
 	m := Measure{
 		Node: f.Node, Bytes: f.Bytes, Rate: f.Rate, Complete: f.Complete, PrimaryUnreachable: f.Unheard,
-		Applied: f.Applied, Quarantined: f.Aside, History: f.History,
+		Applied: f.Applied, Quarantined: f.Aside, History: f.History, Ending: f.Ending,
 	}
 	s.NodeMeasures[f.Directory][f.Node] = m
 	if !f.Copy {

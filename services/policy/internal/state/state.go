@@ -199,6 +199,7 @@ type Measure struct {
 	Applied            events.Position
 	Quarantined        int
 	History            string
+	Ending             bool
 }
 
 // Refusal identifies a refused role change or removal.

@@ -148,14 +148,15 @@ func (st *Status) describe() api.Status {
 	// Readers subtract the time of the last contact with the primary from s.Now. So s.Now is set after that time was
 	// read, and the difference cannot be negative.
 	s.Now = events.InstantOf(time.Now())
-	st.describeProblems(&primary, &s)
+	st.describeProblems(&primary, tag, &s)
 	st.describeEnd(&s)
 	return s
 }
 
 // describeProblems corrects the state in s if the replica is in a split brain, is stalled or cannot reach a site, and
-// adds the cause as the error. h is the last known state of the primary. The caller holds mu.
-func (st *Status) describeProblems(h *primaryState, s *api.Status) {
+// adds the cause as the error. h is the last known state of the primary, and tag is the copy's newest claim, or nil. The
+// caller holds mu.
+func (st *Status) describeProblems(h *primaryState, tag *events.TagClaimed, s *api.Status) {
 	s.Split = st.blockage.split
 	if s.Split != nil && (s.State == string(Stopped) || s.State == string(Errored)) {
 		s.State = string(SplitBrain) // until an attempt finds otherwise
@@ -175,7 +176,7 @@ func (st *Status) describeProblems(h *primaryState, s *api.Status) {
 	if s.State == string(Replaying) && (st.raised.stalled || s.Lag.SilentFor > 0) {
 		s.State = overview.Stalled
 	}
-	st.describeOutage(h, s)
+	st.describeOutage(h, tag, s)
 
 	switch {
 	case s.Error != "":

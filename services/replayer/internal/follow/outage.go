@@ -97,9 +97,9 @@ func outageOf(err error, silent bool, primary, source string) *api.Outage {
 }
 
 // describeOutage shows in s that the replica is stalled because another site does not answer. The status says so at
-// every step of the loop that retries, so that it does not flicker. h is the last known state of the primary. The
-// caller holds mu.
-func (st *Status) describeOutage(h *primaryState, s *api.Status) {
+// every step of the loop that retries, so that it does not flicker. h is the last known state of the primary, and
+// tag is the copy's newest claim, or nil. The caller holds mu.
+func (st *Status) describeOutage(h *primaryState, tag *events.TagClaimed, s *api.Status) {
 	blocked := s.Split != nil || st.state == SplitBrain || st.state == Disconnected
 	if st.halted() || blocked || s.FullDisk != "" {
 		return
@@ -117,8 +117,10 @@ func (st *Status) describeOutage(h *primaryState, s *api.Status) {
 		return
 	}
 
-	// The site that seems silent may have answered that it has no such directory, while the copy follows another replica.
-	if absence := st.absentAt[s.Outage.Site]; absence != nil && st.state != Resyncing {
+	// While the copy follows another replica, the site that seems silent may have answered that it has no such directory,
+	// or only a replica.
+	absence := cmp.Or(st.absentAt[s.Outage.Site], st.primaryNowReplica(h, tag))
+	if absence != nil && st.state != Resyncing {
 		s.State = string(Errored)
 		s.Error = absence.Error()
 		s.Outage = nil
@@ -141,6 +143,31 @@ func (st *Status) describeOutage(h *primaryState, s *api.Status) {
 		s.State = overview.Stalled
 		s.Error = overview.OutageText(*s.Outage, time.Now())
 	}
+}
+
+// primaryNowReplica returns an error if the site that claimed tag, the copy's newest, answers as a replica although it
+// was not demoted. That site has lost or removed the directory, and has then fetched it from a replica. The copies follow
+// each other, and none hears a primary. h is the last known state of the primary. The caller holds mu.
+func (st *Status) primaryNowReplica(h *primaryState, tag *events.TagClaimed) error {
+	if st.err != nil || tag == nil || tag.Reason == events.TagDemoted {
+		return nil //nolint:nilerr // the status shows that error by itself
+	}
+
+	var site string
+	self := st.dir.Service.Node.Site
+	peer, isPeer := st.dir.Service.Followers.Peers.Find(st.dir.Name.Pool, tag.Site)
+	switch {
+	case isPeer && st.answers[peer.Site].Replica:
+		site = peer.Site
+	case tag.Site == self.UUID && st.answers[h.lastSite].Absent: // the tag alone may be that of another pool here
+		site = self.Name
+	default:
+		return nil
+	}
+	if heard := h.headOrigin(); heard != "" && heard != site { // a delayed copy has not applied a later primary's tag yet
+		return nil
+	}
+	return fmt.Errorf("site %s was its primary, and now has only a replica of it", site)
 }
 
 // lastPrimary returns the name of the site that was last known to be primary. It prefers the site that made tag, the

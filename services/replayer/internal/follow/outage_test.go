@@ -47,7 +47,7 @@ func TestRefusalIsShownDuringARetry(t *testing.T) {
 		st.Enter(Stopped, SiteError{events.PeerAdded{Site: "east"}, fault.New(fault.Denied, "no peer")})
 		for waited, want := range map[time.Duration]string{time.Second: string(state), time.Minute: overview.Stalled} {
 			s := api.Status{State: string(st.retry.shown(st.state, st.retry.began.Add(waited))), Lag: api.Lag{SilentFor: 60}}
-			if st.describeOutage(&primaryState{}, &s); s.State != want {
+			if st.describeOutage(&primaryState{}, nil, &s); s.State != want {
 				t.Errorf("%s into a retry: state %s, want %s", waited, s.State, want)
 			}
 		}

@@ -57,7 +57,7 @@ func (st *Status) ReportUsage(ctx context.Context) {
 		if reported != nil && counted > written {
 			last.Rate = uint64(float64(counted-written) / time.Since(since).Seconds())
 		}
-		due := last.Worth(before) || (ended && last.Applied != reported.Applied)
+		due := last.Worth(before) || last.Ending != reported.Ending || (ended && last.Applied != reported.Applied)
 		if due && st.dir.publishUsage(ctx, last) {
 			reported = last
 			written = counted
@@ -68,13 +68,13 @@ func (st *Status) ReportUsage(ctx context.Context) {
 }
 
 // usageStable reports whether measuring may pause until something is written. m is the latest measurement, and reported
-// is the last one published. The copy must be complete and have no quarantined image. And m must not become worth
-// publishing merely because time passes or the write rate falls to zero.
+// is the last one published. The copy must be complete, have no quarantined image, and not be about to end. And m must not
+// become worth publishing merely because time passes or the write rate falls to zero.
 func usageStable(m events.DirectoryMeasured, reported *events.DirectoryMeasured) bool {
 	m.At += events.Instant(events.MeasureEvery) // as it would be measured later
 	zeroRate := m
 	zeroRate.Rate = 0
-	healthy := m.Complete && m.Aside == 0
+	healthy := m.Complete && m.Aside == 0 && !m.Ending
 	return healthy && !m.Worth(reported) && !zeroRate.Worth(reported)
 }
 
@@ -91,12 +91,13 @@ func (st *Status) usage() (m *events.DirectoryMeasured, written uint64) {
 	resyncing := st.state == Resyncing
 	copied := st.progress.progress(now)
 	closed := st.closedUsage
+	ending := st.ending()
 	written = st.closedMarks.Applied.Bytes
 	st.mu.Unlock()
 
 	m = &events.DirectoryMeasured{
 		Directory: st.dir.ID, Client: st.dir.Service.Followers.Self(), Node: st.dir.Service.Node.Name, At: events.InstantOf(now),
-		Unheard: silent && known, History: st.dir.Resync.History,
+		Unheard: silent && known, History: st.dir.Resync.History, Ending: ending,
 	}
 	switch {
 	case own != nil && own.Store.Complete() && !known: // the previous report stays valid

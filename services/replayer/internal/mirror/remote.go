@@ -5,6 +5,7 @@ import (
 	"log/slog"
 
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store/lineage"
@@ -34,6 +35,7 @@ type candidate struct {
 	primarySite string // the name of that primary's site
 	applied     events.Mark
 	history     string // its directory's history ID, if a copy is to be filled from it; empty if unknown
+	answer      follow.Answer
 }
 
 // authority returns the weight of the site's history in [lineage.Decide].
@@ -88,10 +90,13 @@ func (r *Remote) refreshState(ctx context.Context, name events.DirectoryName) er
 		r.candidate = candidate{replaced: true, applied: status.Applied}
 	case r.primary:
 		r.SetPrimary()
+	case status.Ending: // it counts as ended already, or a new replica could be filled with the removed directory
+		return follow.MarkAbsent(fault.New(fault.NotFound, "its primary has removed the directory"))
 	default:
 		r.candidate.applied = status.Applied
 		r.candidate.inContact = status.Primary != "" && status.Lag.SilentFor == 0 && status.Split == nil
 		r.candidate.primarySite = status.Primary
+		r.candidate.answer = follow.Answer{Replica: status.Role == events.Slave && !status.Demoted, Absent: status.Absent}
 	}
 	return nil
 }

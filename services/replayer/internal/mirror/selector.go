@@ -180,9 +180,11 @@ func (s *Selector) queryAll(ctx context.Context, own *follow.Copy, binding Bindi
 	for _, peer := range peers {
 		queries.Go(func() {
 			src, err := s.query(ctx, own, binding, peer)
-			s.Status.RecordAnswer(peer, err)
 			if err != nil {
+				s.Status.RecordAnswer(peer, follow.Answer{}, err)
 				err = follow.SiteError{Peer: peer, Err: err}
+			} else {
+				s.Status.RecordAnswer(peer, src.answer, nil)
 			}
 			answers <- answer{src, err}
 		})
@@ -228,9 +230,13 @@ func (s *Selector) queryAll(ctx context.Context, own *follow.Copy, binding Bindi
 	return s.unambiguous(found, binding, histories)
 }
 
-// better returns the source to follow and the one to leave.
+// better returns the source to follow and the one to leave. A replaced primary wins over an equal replica, because its
+// advice depends on the sites that follow it directly.
 func better(a, b *Remote) (follow, leave *Remote) {
 	if a == nil || b.beats(a.candidate) {
+		return b, a
+	}
+	if b.replaced && !a.replaced && !a.beats(b.candidate) {
 		return b, a
 	}
 	return a, b
