@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"tidemark/events"
 	"tidemark/internal/mirror/bandwidth"
 )
@@ -22,6 +24,30 @@ func TestHeadDelay(t *testing.T) {
 		if got := f.headDelay().Seconds(); got != c.seconds {
 			t.Errorf("frame %d: %v s, want %v", i, got, c.seconds)
 		}
+	}
+}
+
+// A source builds a frame after its wait, so a head in the first frame that has waited may be as old as the frame before.
+func TestHeadOfTheFirstFrameThatWaited(t *testing.T) {
+	t.Parallel()
+	c := client(t, newSource(t).site.Server.URL(), NewWindow())
+	f := &Feed{client: c, id: 1, ready: make(chan struct{}, 1)}
+	c.mu.Lock()
+	f.source = c.ensureSource("tidemark.pace.test")
+	c.feeds[f.id] = f
+	c.mu.Unlock()
+	head, err := events.Marshal(&events.HeadAdvanced{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	items := events.FeedItem{Feed: f.id, Kind: events.FeedHead, Data: head}.Append(nil)
+
+	first := events.FeedFrame{Shared: true, Items: items}.Encode()
+	c.receive(&nats.Msg{Reply: f.source.pace, Data: first})
+	before := f.LastSeen()
+	c.receive(&nats.Msg{Reply: f.source.pace, Data: events.FeedFrame{At: uint64(len(first)), Shared: true, Waited: true, Items: items}.Encode()})
+	if got, err := f.NextHead(within(t)); err != nil || !got.HeldSince.Equal(before) {
+		t.Errorf("the head is held since %v, want %v (%v)", got.HeldSince, before, err)
 	}
 }
 

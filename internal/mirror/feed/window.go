@@ -17,11 +17,12 @@ const (
 	windowMax     = 16 << 20
 )
 
-// A window that fills the link grows by the geometric mean of its size and windowStep, and shrinks by up to windowDecay
-// of its size. More would make it oscillate, because each sample shows the effect of the previous size.
+// With each sample, a window that fills the link grows by the geometric mean of its size and windowStep. It also shrinks by
+// a part of its size that rises with the queue, and windowDecay scales that part. Single trips are noisy, so with a larger
+// decay the windows on one link would drift apart for many seconds.
 const (
-	windowStep  = 1 << 10
-	windowDecay = 0.25
+	windowStep  = 2 << 10
+	windowDecay = 0.11
 )
 
 // targetQueueDelay is how long data may queue in front of a link: more makes nothing faster, and every request slower.
@@ -47,10 +48,19 @@ type Sample struct {
 	At    time.Time     // when the probe returned
 	Trip  time.Duration // round trip of a probe, queued after all data in flight
 	Least time.Duration // the shortest recent trip; set by the window
+	Last  time.Duration // the trip of the previous probe; set by the window
 	Bytes int64         // received
 	Over  time.Duration
 	Full  bool // the window limited the sending
+	// Settled says that the window has caused the tolerated queue at some time. It is set by the window.
+	Settled bool
 }
+
+// queue is the time that data spends in queues.
+func (s Sample) queue() time.Duration { return s.Trip - s.Least }
+
+// tolerated is the longest time that data should spend in queues.
+func (s Sample) tolerated() time.Duration { return targetQueueDelay + s.Least/2 }
 
 // rate is the received bytes per second.
 func (s Sample) rate() float64 { return float64(s.Bytes) / max(s.Over, time.Millisecond).Seconds() }
@@ -60,25 +70,46 @@ func (s Sample) rate() float64 { return float64(s.Bytes) / max(s.Over, time.Mill
 // while it holds traffic back (s.Full) and that time is short. If data queues for long, the limit shrinks towards what
 // the link can carry.
 func nextLimit(limit int64, s Sample) int64 {
-	queue := s.Trip - s.Least
-	tolerated := targetQueueDelay + s.Least/2
+	queue := s.queue()
+	tolerated := s.tolerated()
 	fitting := int64(s.rate() * (s.Least + tolerated).Seconds()) // the bytes in flight that cause the tolerated queue
+	empty := queue < tolerated/8
+	short := queue < tolerated
+	if s.Settled {
+		// Frames come in bursts, so one probe may find a short queue on a full link. A large step would then take the
+		// share of another window, so it needs two probes and a shorter queue.
+		recentQueue := max(s.Trip, s.Last) - s.Least
+		empty = recentQueue < tolerated/8
+		short = recentQueue < tolerated/2
+	}
 	switch {
-	case s.Full && queue < tolerated/8:
+	case s.Full && empty:
 		limit *= 2
-	case s.Full && queue < tolerated:
+	case s.Full && short:
 		// Grow with care, because the sample shows only the queue that the previous limit caused. Doubling again could
 		// make a synchronous flush wait for a second.
 		limit = min(2*limit, max(limit, fitting*3/2))
 	case queue > 2*tolerated:
 		limit = max(limit/2, fitting)
 	case s.Full:
-		// Other nodes may use the same link, and see the same queue. That queue shrinks every node's limit by the same
-		// fraction, while a small limit grows by a larger fraction than a large limit. So all limits settle at one size.
-		excess := float64(queue-tolerated) / float64(tolerated)
-		limit += int64(math.Sqrt(float64(limit)*windowStep) - float64(limit)*excess*windowDecay)
+		limit += gentleStep(float64(limit), s)
 	}
 	return min(max(limit, windowMin), windowMax)
+}
+
+// gentleStep returns the change of a limit that fills its link. Other nodes may use the same link, and see the same queue.
+// That queue shrinks every node's limit by the same fraction, while a small limit grows by a larger fraction than a large
+// limit. So all limits settle at one size.
+func gentleStep(limit float64, s Sample) int64 {
+	growth := min(math.Sqrt(limit*windowStep), limit/8) // or else no tolerable queue could stop a very small limit
+	excess := float64(s.queue())/float64(s.tolerated()) - 0.5
+	step := growth - limit*excess*windowDecay
+	// Other traffic may cause a tolerated queue, and a smaller limit would then only leave the link idle. The limit must
+	// not stand still either, or else unequal limits would stay unequal.
+	if s.queue() < s.tolerated() {
+		step = max(step, growth/4)
+	}
+	return int64(step)
 }
 
 // Window bounds the bytes in flight over a link, for all requests, syncs and feeds together (share.go).
@@ -93,6 +124,7 @@ type Window struct {
 	deliveredUntil time.Time     // all that was sent over the link before this time has arrived
 	minTrip        time.Duration // the shortest trip since the last lull began
 	peak           int64         // the largest limit that was full since then
+	settled        bool          // see [Sample]
 	lull           lull
 
 	requests, syncs reservations
@@ -118,8 +150,8 @@ func NewWindowWithin(b memory.Budget) *Window {
 // NewWindowUpTo returns a window that grows to at most the given number of bytes.
 func NewWindowUpTo(most int64) *Window { return &Window{limit: windowInitial, limitMax: most} }
 
-// Fit adapts the limit of bytes in flight to a new measurement of the link. It replaces the sample's Full and Least by
-// the window's own values.
+// Fit adapts the limit of bytes in flight to a new measurement of the link. It replaces the sample's Full, Least, Last
+// and Settled by the window's own values.
 //
 // Fit also begins a lull: a short period with fewer bytes in flight, in which queues drain, so that the link's shortest
 // round trip can be measured again. A lull begins once in each lullInterval, and when the limit has fallen to a small
@@ -129,6 +161,7 @@ func (w *Window) Fit(s Sample) {
 	defer w.mu.Unlock()
 	s.Full = w.full
 	w.full = false
+	s.Last = w.trip
 	w.trip = s.Trip
 	w.deliveredUntil = time.Now().Add(-s.Trip)
 	w.feeds.sample(s)
@@ -151,6 +184,10 @@ func (w *Window) Fit(s Sample) {
 		w.minTrip = s.Trip
 	}
 	s.Least = w.minTrip
+	if s.Full && s.queue() >= s.tolerated() {
+		w.settled = true
+	}
+	s.Settled = w.settled
 	w.limit = min(nextLimit(w.limit, s), w.limitMax)
 
 	due := s.At.Truncate(lullInterval)

@@ -16,24 +16,34 @@ func TestWindowFitsTheLink(t *testing.T) {
 	}{
 		{"256 kbit/s, a second", 32 << 10, time.Second},
 		{"256 kbit/s, near", 32 << 10, 10 * time.Millisecond},
+		{"1.5 Mbit/s", 187500, 50 * time.Millisecond},
 		{"2 Mbit/s", 250e3, 50 * time.Millisecond},
 		{"100 Mbit/s, far", 12.5e6, 200 * time.Millisecond},
 		{"10 Gbit/s, near", 1.25e9, 200 * time.Microsecond},
 	} {
 		for _, begin := range []int64{windowMin, windowInitial, windowMax} {
 			limit := begin
+			s := Sample{Least: link.delay, Full: true}
 			needed := link.rate * link.delay.Seconds()
-			var trip time.Duration
-			for range 60 { // all that is allowed is under way all the time
+			var queue time.Duration // the longest of the last 20 samples
+			for i := range 60 {     // all that is allowed is under way all the time
 				queued := max(float64(limit)-needed, 0)
-				trip = link.delay + time.Duration(queued/link.rate*float64(time.Second))
+				trip := link.delay + time.Duration(queued/link.rate*float64(time.Second))
+				if i >= 40 {
+					queue = max(queue, trip-link.delay)
+				}
 				carried := min(float64(limit)/trip.Seconds(), link.rate)
-				limit = nextLimit(limit, Sample{Trip: trip, Least: link.delay, Bytes: int64(carried * trip.Seconds()), Over: trip, Full: true})
+				s.Last = s.Trip
+				s.Trip = trip
+				s.Over = trip
+				s.Bytes = int64(carried * trip.Seconds())
+				s.Settled = s.Settled || s.queue() >= s.tolerated()
+				limit = nextLimit(limit, s)
 			}
 			if float64(limit) < min(needed, windowMax) {
 				t.Errorf("%s, from %d: %d bytes are under way, %.0f keep it busy", link.name, begin, limit, needed)
 			}
-			if queue := trip - link.delay; queue > 2*(targetQueueDelay+link.delay/2) && limit > windowMin {
+			if queue > 2*(targetQueueDelay+link.delay/2) && limit > windowMin {
 				t.Errorf("%s, from %d: what is sent waits for %s with %d bytes under way", link.name, begin, queue, limit)
 			}
 		}
@@ -96,7 +106,7 @@ func TestWindowsConverge(t *testing.T) {
 		for range 200 {
 			trip := max(delay, time.Duration(float64(limits[0]+limits[1])/rate*float64(time.Second)))
 			for i, limit := range limits {
-				limits[i] = nextLimit(limit, Sample{Trip: trip, Least: delay, Bytes: limit, Over: trip, Full: true})
+				limits[i] = nextLimit(limit, Sample{Trip: trip, Last: trip, Least: delay, Bytes: limit, Over: trip, Full: true, Settled: true})
 			}
 		}
 		if limits[0] < limits[1]*3/4 {
@@ -105,24 +115,58 @@ func TestWindowsConverge(t *testing.T) {
 	}
 }
 
+// A new window takes large steps even if its link's round trip has just become longer, which looks like a queue.
+func TestNewWindowGrowsQuicklyOnALongerRoute(t *testing.T) {
+	t.Parallel()
+	const rate, delay = 12.5e6, 60 * time.Millisecond
+	w, at := NewWindow(), time.Unix(6e8, 0) // a whole minute
+	w.Fit(Sample{At: at, Trip: time.Millisecond, Over: time.Second})
+	for range 4 {
+		inFlight := w.Left()
+		w.recordFrame(0, true, true)
+		w.Fit(Sample{At: at, Trip: delay, Bytes: inFlight, Over: delay})
+	}
+	if needed := int64(rate * delay.Seconds()); w.Limit() < needed {
+		t.Errorf("%d bytes are in flight, %d keep the link busy", w.Limit(), needed)
+	}
+}
+
+// One probe that slips through between two bursts does not let a settled window take the share of another.
+func TestSettledWindowIgnoresOneShortTrip(t *testing.T) {
+	t.Parallel()
+	const delay = 50 * time.Millisecond
+	w := NewWindow()
+	var limit int64
+	for _, trip := range []time.Duration{delay, 4 * delay, delay} {
+		limit = w.Limit()
+		w.recordFrame(0, true, true)
+		w.Fit(Sample{Trip: trip, Bytes: limit, Over: trip})
+	}
+	if next := w.Limit(); next > limit*5/4 {
+		t.Errorf("the window has grown from %d to %d bytes", limit, next)
+	}
+}
+
 // Other traffic, such as a site of release 0.5.0 that fills the way back, adds a queue that no smaller window shortens.
 func TestWindowRecoversFromAForeignQueue(t *testing.T) {
 	t.Parallel()
-	const rate, delay, foreign = 12.5e6, 50 * time.Millisecond, 300 * time.Millisecond
-	w, began := NewWindow(), time.Unix(6e8, 0) // a whole minute
-	var carried float64
-	for busy := time.Duration(0); busy < 20*time.Second; {
-		inFlight, trip := float64(w.Left()), delay
-		if busy > 10*time.Second {
-			trip += foreign
+	const rate, delay = 12.5e6, 50 * time.Millisecond
+	for _, foreign := range []time.Duration{110 * time.Millisecond, 300 * time.Millisecond} {
+		w, began := NewWindow(), time.Unix(6e8, 0) // a whole minute
+		var carried float64
+		for busy := time.Duration(0); busy < 20*time.Second; {
+			inFlight, trip := float64(w.Left()), delay
+			if busy > 10*time.Second {
+				trip += foreign
+			}
+			trip = max(trip, time.Duration(inFlight/rate*float64(time.Second)))
+			busy += trip
+			carried = inFlight / trip.Seconds()
+			w.recordFrame(0, true, true)
+			w.Fit(Sample{At: began.Add(busy), Trip: trip, Bytes: int64(inFlight), Over: trip})
 		}
-		trip = max(trip, time.Duration(inFlight/rate*float64(time.Second)))
-		busy += trip
-		carried = inFlight / trip.Seconds()
-		w.recordFrame(0, true, true)
-		w.Fit(Sample{At: began.Add(busy), Trip: trip, Bytes: int64(inFlight), Over: trip})
-	}
-	if carried < 0.9*rate {
-		t.Errorf("the link carries %.0f bytes per second", carried)
+		if carried < 0.9*rate {
+			t.Errorf("behind a queue of %s, the link carries %.0f bytes per second", foreign, carried)
+		}
 	}
 }
