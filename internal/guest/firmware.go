@@ -8,15 +8,22 @@ import (
 	"io/fs"
 	"path"
 	"strings"
+	"time"
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/record"
 )
 
-// steadyAttempts bounds the reads of a file that a guest keeps changing.
-const steadyAttempts = 6
+// A file that a guest keeps changing is read in rounds, with a pause between them, because firmware that boots can write
+// for seconds.
+const (
+	steadyRounds        = 20
+	steadyReadsPerRound = 2
+	steadyPause         = 250 * time.Millisecond
+)
 
 // swtpm's permanent state is in one of these files, below the folder and the domain's UUID.
 const (
@@ -80,7 +87,11 @@ func readSteady(ctx context.Context, from files, file string, stored []byte) ([]
 		return stored, nil
 	}
 	previous := stored
-	for range steadyAttempts {
+	for reads := range steadyRounds * steadyReadsPerRound {
+		beginsLaterRound := reads > 0 && reads%steadyReadsPerRound == 0
+		if beginsLaterRound && !wait.Sleep(ctx, steadyPause) {
+			return nil, context.Cause(ctx)
+		}
 		data, err := from.Read(ctx, file, record.FirmwareBytesMax+1)
 		switch {
 		case errors.Is(err, fs.ErrNotExist), err == nil && len(data) == 0:
