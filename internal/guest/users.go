@@ -17,6 +17,8 @@ type users struct {
 	former []events.ClientID
 	// writers are the clients of both kinds that write to a disk, or may begin to.
 	writers []events.ClientID
+	// connected is set if one of the current users is connected.
+	connected bool
 }
 
 // users asks the site which clients have the disks of a record open.
@@ -61,12 +63,14 @@ func (d directory) usersOf(r record.Record, site uint16, clients []api.KnownClie
 			u.former = append(u.former, c.ID)
 		default:
 			u.current = append(u.current, c.Name)
+			u.connected = u.connected || isConnected(c)
 		}
 	}
 
 	for _, s := range sessions {
 		if !s.Gateway && isDisk(s.Image) && !slices.Contains(u.current, s.Client) {
 			u.current = append(u.current, s.Client)
+			u.connected = true
 		}
 	}
 	return u

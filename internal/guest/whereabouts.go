@@ -28,13 +28,20 @@ func (h Host) Guests(ctx context.Context) (all []Presence, _ error) {
 	return all, err
 }
 
-// Users names the clients that have a guest's disks open at their primary, and so may be running it.
-func (s Site) Users(ctx context.Context, name events.DirectoryName, r record.Record) ([]string, error) {
+// Use says which clients have a guest's disks open at their primary, and so may be running it.
+type Use struct {
+	Clients []string
+	// Unserved is set if none of them is connected. The requests of a running guest then wait.
+	Unserved bool
+}
+
+// Users asks the primary of a guest's disks for their [Use].
+func (s Site) Users(ctx context.Context, name events.DirectoryName, r record.Record) (Use, error) {
 	dir, err := s.find(ctx, name)
 	if err != nil {
-		return nil, err
+		return Use{}, err
 	}
 	u, err := dir.users(ctx, r)
 	// A drill's key is not allowed to list sessions. That is no error, because such a key cannot move a guest either.
-	return u.current, fault.Ignore(fault.Denied, err)
+	return Use{Clients: u.current, Unserved: err == nil && !u.connected}, fault.Ignore(fault.Denied, err)
 }

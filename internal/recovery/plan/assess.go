@@ -343,6 +343,11 @@ func (a *assessment) checkActive(g *member) {
 			paused.Add(g.name.String(), "it is paused on "+i.host.uri+", and cannot shut down: resume it if you have paused it, "+
 				"and otherwise see `status` at its site, or power it off")
 		}
+		waitsForGateway := g.unserved && !i.Paused && !i.host.here
+		if waitsForGateway && !s.Plan.PowerOff {
+			a.Warnings.Add(g.name.String(), "it runs on "+i.host.uri+", but no connected gateway has its disks open: "+
+				"start the gateway there, or else the guest cannot shut down, and will not come up here")
+		}
 		// A survivor runs on the very host that the other site's record permits, so it cannot also run there.
 		mayRunAway := !lookedAway && !g.survivor
 		if i.host.here && s.Action == Failback && mayRunAway {

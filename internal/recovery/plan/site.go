@@ -23,7 +23,7 @@ type location struct {
 type storage interface {
 	outline(ctx context.Context, scope admin.Scope) (outline, error)
 	read(ctx context.Context, at location) (record.Record, error)
-	users(ctx context.Context, at location, r record.Record) ([]string, error)
+	users(ctx context.Context, at location, r record.Record) (guest.Use, error)
 	// clear ends the gateways' wait for a guest.
 	clear(ctx context.Context, name events.DirectoryName, r record.Record) error
 	find(ctx context.Context, d api.Directory, at api.PointInTime) (moment, error)
@@ -102,7 +102,7 @@ func (liveStorage) read(ctx context.Context, at location) (record.Record, error)
 	return r, err
 }
 
-func (liveStorage) users(ctx context.Context, at location, r record.Record) ([]string, error) {
+func (liveStorage) users(ctx context.Context, at location, r record.Record) (guest.Use, error) {
 	return at.site.Users(ctx, at.name, r)
 }
 

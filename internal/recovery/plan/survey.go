@@ -65,6 +65,7 @@ type member struct {
 
 	instances []instance
 	users     []string // of its disks, if no instance is active
+	unserved  bool     // an instance is active, but no connected client has its disks open
 	survivor  bool     // it runs at this site, on the host that the other site's record permits
 	trials    map[*host]trial
 	moment    moment
@@ -218,13 +219,20 @@ func (s *survey) read(ctx context.Context, g *member) (err error) {
 	}
 
 	if g.atPrimary && len(g.active()) == 0 {
-		if g.users, err = s.storage.users(ctx, g.source, g.record); err != nil {
+		use, err := s.storage.users(ctx, g.source, g.record)
+		if err != nil {
 			return err
 		}
+		g.users = use.Clients
+	}
+	if g.atPrimary && len(g.active()) > 0 && !s.Force {
+		use, _ := s.storage.users(ctx, g.source, g.record) // this leads only to a warning, so an error need not stop the move
+		g.unserved = use.Unserved
 	}
 	if s.Force && g.arrived && len(g.active()) == 0 {
 		// An error is ignored, because nothing may hold up a forced move. Starting the guest checks the users again.
-		g.users, _ = s.storage.users(ctx, g.here, g.record)
+		use, _ := s.storage.users(ctx, g.here, g.record)
+		g.users = use.Clients
 	}
 	readAtOtherSite := g.source.site.Client != s.Here.Client
 	// A survivor runs at this site, on the very host that the other site's record permits.

@@ -181,13 +181,13 @@ func (w *world) read(_ context.Context, at location) (record.Record, error) {
 	return record.Record{}, fault.New(fault.NotFound, "no record")
 }
 
-func (w *world) users(_ context.Context, at location, _ record.Record) (hosts []string, _ error) {
+func (w *world) users(_ context.Context, at location, _ record.Record) (use guest.Use, _ error) {
 	for host, runs := range w.dir(at.name).domains {
 		if runs {
-			hosts = append(hosts, host)
+			use.Clients = append(use.Clients, host)
 		}
 	}
-	return hosts, nil
+	return use, nil
 }
 
 func (w *world) clear(ctx context.Context, name events.DirectoryName, _ record.Record) error {
@@ -252,8 +252,8 @@ func (h fakeHost) start(ctx context.Context, at location, stayOff bool) (Machine
 	return Machine{Probe: fakeProbe{}}, guest.Started{}, h.do(ctx, h.call("start", at), func() {
 		d := h.dir(at.name)
 		d.domains[h.name], d.record.DirectoryID = true, events.DirectoryID(h.name[:4])
-		if hosts, _ := h.users(ctx, at, *d.record); len(hosts) > 1 || h.name != "east" && !d.moved {
-			h.t.Errorf("%s runs at %q, and its directory has moved: %t", at.name, hosts, d.moved)
+		if use, _ := h.users(ctx, at, *d.record); len(use.Clients) > 1 || h.name != "east" && !d.moved {
+			h.t.Errorf("%s runs at %q, and its directory has moved: %t", at.name, use.Clients, d.moved)
 		}
 	})
 }
