@@ -174,8 +174,13 @@ func TestNamesakeHasNoPartInADirectory(t *testing.T) {
 	}
 	n.must("north", "", "mirror", "promote", "--force", "p/x")
 	sitetest.Eventually(t, "the split brain is shown", func() bool { return strings.Contains(n.status(), "mirror resync --keep") })
-	if out, east := n.status(), n.sites["east"].values["nats"]; strings.Contains(out, east) {
-		t.Errorf("what resolves it is said to east, at %s, too:\n%s", east, out)
+	// The choice between west's directory and its namesake has a table of its own, below that of the split brain.
+	split, _, _ := strings.Cut(n.status(), namesakeTitle)
+	if !strings.Contains(split, n.sites["north"].values["nats"]) {
+		t.Errorf("no command for the split brain runs at north:\n%s", split)
+	}
+	if east := n.sites["east"].values["nats"]; strings.Contains(split, east) || strings.Contains(split, "east") {
+		t.Errorf("the split brain involves east, at %s, too:\n%s", east, split)
 	}
 	n.must("west", "", "mirror", "resync", "--keep", "north", "p/x")
 	n.follows("west follows north again", "p/x/of-north")

@@ -246,6 +246,7 @@ func TestForcedPromotionSaysItsLoss(t *testing.T) {
 					wait.Sleep(ctx, c.delay)
 					return api.Directory{ID: "d", Role: events.Slave, State: overview.Mapped}, c.err
 				}),
+				api.PeerList.Handle(func(context.Context, api.Pool) ([]api.Peer, error) { return nil, nil }),
 				api.MirrorPromote.Handle(func(context.Context, api.Promote) (api.Directory, error) {
 					return api.Directory{ID: "d", Role: events.Master, State: overview.Mapped}, nil
 				}),
