@@ -43,7 +43,7 @@ func newEvents(c *cli) *cobra.Command {
 		}),
 	}
 	cmd.Flags().StringVar(&stream, "stream", "", "one stream, a journal for example (default: all but journals)")
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "print new messages until interrupted")
+	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "after the stored messages, print new ones until interrupted")
 	cmd.Flags().StringVar(&durable, "durable", "", "`name` under which NATS stores the read position, to resume there; needs --stream and --follow")
 	return cmd
 }
