@@ -31,6 +31,9 @@ const (
 	forcedLoginTimeout = 5 * time.Second
 	// attemptsMax is how often a directory's request may be refused. Another move may have been faster.
 	attemptsMax = 3
+	// promotingTimeouts is for how many of the move's timeouts a promotion counts as progress. A site shows no steps of a
+	// promotion, which syncs dozens of times. And the other site is demoted by then, so giving up helps no guest.
+	promotingTimeouts = 4
 )
 
 // Config describes a move.
@@ -106,6 +109,8 @@ type task struct {
 	leastLag uint64
 	// leastUnsent is the same for the lag that has not arrived. Over a shared link, one message can take minutes.
 	leastUnsent uint64
+	// promotingSince is when the move first saw this site promote it.
+	promotingSince time.Time
 }
 
 func (t *task) failed() bool { return t.step != Done && t.attempts >= attemptsMax }
@@ -293,6 +298,9 @@ func (m *Move) look(ctx context.Context) (progress bool, err error) {
 		if t.update(p, m.decide(p)) {
 			progress = true
 		}
+		if t.promotionGoesOn(time.Now(), promotingTimeouts*m.Timeout) {
+			progress = true
+		}
 	}
 	for _, t := range m.tasks { // keep the directories that are missing only because their site does not answer
 		if m.view.silent != "" && !t.here.exists() && !slices.Contains(tasks, t) {
@@ -355,6 +363,17 @@ func (t *task) update(p *pair, d decision) (progress bool) {
 		progress = progress || lessLag || lessUnsent
 	}
 	return progress
+}
+
+// promotionGoesOn reports whether this site is promoting the directory without an error, and for less than limit.
+func (t *task) promotionGoesOn(now time.Time, limit time.Duration) bool {
+	if !t.here.Promoting || t.here.Error != "" {
+		return false
+	}
+	if t.promotingSince.IsZero() {
+		t.promotingSince = now
+	}
+	return now.Sub(t.promotingSince) < limit
 }
 
 // lower stores bytes in *least and returns true if bytes is less than the least value so far. A *least of zero means
