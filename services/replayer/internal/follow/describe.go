@@ -238,6 +238,9 @@ func (st *Status) idle() bool {
 func (st *Status) lag(h *primaryState, applied events.Mark, tag *events.TagClaimed, now time.Time) api.Lag {
 	l := h.lagSample(applied).lag(now)
 	l.Seconds = max(l.Seconds, secondsSince(h.successor(tag), now))
+	unheardFor, _ := st.unheardThirdSite(h, tag, now)
+	l.SilentFor = max(l.SilentFor, unheardFor.Seconds())
+	l.Seconds = max(l.Seconds, l.SilentFor)
 	// The positions of diverged histories cannot be compared, so the lag is at least the time since they diverged.
 	if h.divergedAt != 0 {
 		l.Seconds = max(l.Seconds, h.now(now).Sub(h.divergedAt.Time()).Seconds())

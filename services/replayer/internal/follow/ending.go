@@ -108,25 +108,6 @@ func MarkAbsent(err error) error {
 	return err
 }
 
-// Answer is what a peer has said of its copy. It is zero for a primary, and for a peer that has not answered.
-type Answer struct {
-	Replica bool // it is a replica, and its history does not end with a demotion
-	Absent  bool // see [api.Status]
-}
-
-// RecordAnswer remembers what a peer has said of its copy, or that it has no such directory. err is the result of asking
-// the peer for the directory.
-func (st *Status) RecordAnswer(peer events.PeerAdded, answer Answer, err error) {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	st.answers[peer.Site] = answer
-	if errors.As(err, new(AbsentError)) {
-		st.absentAt[peer.Site] = SiteError{Peer: peer, Err: err}
-	} else {
-		delete(st.absentAt, peer.Site)
-	}
-}
-
 // AbsenceDelay takes the error of a failed attempt to follow, and returns the least time to wait before the next
 // attempt. The delay is zero unless both this attempt and the previous one found that no peer has the directory. It
 // then grows with the length of that absence.

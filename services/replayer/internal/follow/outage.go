@@ -108,18 +108,23 @@ func (st *Status) describeOutage(h *primaryState, tag *events.TagClaimed, s *api
 	primary := cmp.Or(s.Primary, s.LastPrimary)
 	source := cmp.Or(h.lastSite, h.headSite)
 	silent := s.Lag.SilentFor > 0
-	s.Outage = outageOf(st.err, silent, primary, source)
+	now := time.Now()
+	unheardFor, thirdSiteErr := st.unheardThirdSite(h, tag, now)
+	s.Outage = outageOf(cmp.Or(st.err, thirdSiteErr), silent, primary, source)
 	if s.Outage == nil {
 		if s.State == string(Stopped) && silent && !errors.Is(st.err, ErrMirroringOff) {
 			// The last attempt to follow was refused, so it shows no outage. But the retry is getting no reply.
 			s.State = overview.Stalled
+		}
+		if s.Error == "" && thirdSiteErr != nil { // that site refuses to answer
+			s.SetError(thirdSiteErr)
 		}
 		return
 	}
 
 	// While the copy follows another replica, the site that seems silent may have answered that it has no such directory,
 	// or only a replica.
-	absence := cmp.Or(st.absentAt[s.Outage.Site], st.primaryNowReplica(h, tag))
+	absence := cmp.Or(st.inquiries[s.Outage.Site].absence, st.primaryNowReplica(h, tag))
 	if absence != nil && st.state != Resyncing {
 		s.State = string(Errored)
 		s.Error = absence.Error()
@@ -138,10 +143,10 @@ func (st *Status) describeOutage(h *primaryState, tag *events.TagClaimed, s *api
 		s.Outage.Site = primary
 		s.Outage.Relay = source
 	}
-	s.Outage.Since = stampOf(h.lastSeen())
+	s.Outage.Since = min(stampOf(h.lastSeen()), stampOf(now.Add(-unheardFor)))
 	if st.state != Resyncing { // scripts wait for Resyncing to end, so do not hide it
 		s.State = overview.Stalled
-		s.Error = overview.OutageText(*s.Outage, time.Now())
+		s.Error = overview.OutageText(*s.Outage, now)
 	}
 }
 
@@ -157,9 +162,9 @@ func (st *Status) primaryNowReplica(h *primaryState, tag *events.TagClaimed) err
 	self := st.dir.Service.Node.Site
 	peer, isPeer := st.dir.Service.Followers.Peers.Find(st.dir.Name.Pool, tag.Site)
 	switch {
-	case isPeer && st.answers[peer.Site].Replica:
+	case isPeer && st.inquiries[peer.Site].Replica:
 		site = peer.Site
-	case tag.Site == self.UUID && st.answers[h.lastSite].Absent: // the tag alone may be that of another pool here
+	case tag.Site == self.UUID && st.inquiries[h.lastSite].Absent: // the tag alone may be that of another pool here
 		site = self.Name
 	default:
 		return nil

@@ -47,17 +47,16 @@ type Status struct {
 	catchUp     catchUp
 	raised      alarms
 	counts      failureCounts
-	endingSince time.Time         // when the copy heard that its directory is removed, or zero
-	absentSince time.Time         // since when no peer has had the directory, or zero
-	absentAt    map[string]error  // the last answers of the peers that do not have it, by site
-	answers     map[string]Answer // the last answers of the other peers, by site
+	endingSince time.Time          // when the copy heard that its directory is removed, or zero
+	absentSince time.Time          // since when no peer has had the directory, or zero
+	inquiries   map[string]inquiry // by site
 }
 
 // NewStatus returns the status of a stopped directory. queue may be nil if the directory never waits for a slot.
 func NewStatus(dir *Directory, queue *syncqueue.Queue) *Status {
 	return &Status{
 		dir: dir, queue: queue, Jobs: newJobs(dir), Primary: newPrimaryTracker(dir), state: Stopped,
-		absentAt: map[string]error{}, answers: map[string]Answer{},
+		inquiries: map[string]inquiry{},
 	}
 }
 

@@ -90,6 +90,7 @@ func (r *Remote) refreshState(ctx context.Context, name events.DirectoryName) er
 		r.candidate = candidate{replaced: true, applied: status.Applied}
 	case r.primary:
 		r.SetPrimary()
+		r.candidate.answer = follow.Answer{Primary: true}
 	case status.Ending: // it counts as ended already, or a new replica could be filled with the removed directory
 		return follow.MarkAbsent(fault.New(fault.NotFound, "its primary has removed the directory"))
 	default:
