@@ -1,6 +1,7 @@
 package follow
 
 import (
+	"context"
 	"errors"
 	"time"
 
@@ -26,8 +27,12 @@ type inquiry struct {
 }
 
 // RecordAnswer remembers what a peer has said of its copy, or that it has no such directory. err is the result of asking
-// the peer for the directory.
-func (st *Status) RecordAnswer(peer events.PeerAdded, answer Answer, err error) {
+// the peer for the directory under ctx.
+func (st *Status) RecordAnswer(ctx context.Context, peer events.PeerAdded, answer Answer, err error) {
+	if err != nil && ctx.Err() != nil { // this site has stopped waiting, which says nothing about the peer
+		return
+	}
+
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	result := inquiry{Answer: answer, notPrimaryAt: st.inquiries[peer.Site].notPrimaryAt}
@@ -52,7 +57,8 @@ func (st *Status) RecordAnswer(peer events.PeerAdded, answer Answer, err error) 
 //
 // h is the last known state of the primary, and tag is the copy's newest claim, or nil. The caller holds mu.
 func (st *Status) unheardThirdSite(h *primaryState, tag *events.TagClaimed, now time.Time) (longest time.Duration, failure error) {
-	if tag == nil || tag.Reason != events.TagDemoted || h.primary() != "" {
+	demoted := tag != nil && tag.Reason == events.TagDemoted
+	if !demoted || h.primary() != "" || len(st.dir.Peers()) < 2 {
 		return 0, nil
 	}
 	sinceDemotion := h.now(now).Sub(tag.Mark.Time.Time())

@@ -110,7 +110,11 @@ func (st *Status) describeOutage(h *primaryState, tag *events.TagClaimed, s *api
 	silent := s.Lag.SilentFor > 0
 	now := time.Now()
 	unheardFor, thirdSiteErr := st.unheardThirdSite(h, tag, now)
-	s.Outage = outageOf(cmp.Or(st.err, thirdSiteErr), silent, primary, source)
+	cause := st.err
+	if thirdSiteErr != nil && (cause == nil || errors.Is(cause, ErrReconnect)) {
+		cause = thirdSiteErr
+	}
+	s.Outage = outageOf(cause, silent, primary, source)
 	if s.Outage == nil {
 		if s.State == string(Stopped) && silent && !errors.Is(st.err, ErrMirroringOff) {
 			// The last attempt to follow was refused, so it shows no outage. But the retry is getting no reply.
@@ -143,7 +147,10 @@ func (st *Status) describeOutage(h *primaryState, tag *events.TagClaimed, s *api
 		s.Outage.Site = primary
 		s.Outage.Relay = source
 	}
-	s.Outage.Since = min(stampOf(h.lastSeen()), stampOf(now.Add(-unheardFor)))
+	s.Outage.Since = stampOf(h.lastSeen())
+	if thirdSiteErr != nil && s.Outage.Site != source {
+		s.Outage.Since = stampOf(now.Add(-unheardFor))
+	}
 	if st.state != Resyncing { // scripts wait for Resyncing to end, so do not hide it
 		s.State = overview.Stalled
 		s.Error = overview.OutageText(*s.Outage, now)

@@ -37,7 +37,7 @@ func (s *Selector) watchForBetter(ctx context.Context, own *follow.Copy, src *Re
 			return nil
 		}
 		current, err := src.currentState(ctx, s.Dir.Name)
-		s.Status.RecordAnswer(src.Peer, current.answer, err)
+		s.Status.RecordAnswer(ctx, src.Peer, current.answer, err)
 		switch {
 		case err != nil: // the reader of heads detects a source that is down
 		case current.primary:
@@ -146,12 +146,12 @@ func (s *Selector) hasBetterPeer(ctx context.Context, src *Remote, current candi
 		}
 		other, err := s.dial(ctx, peer)
 		if err != nil {
-			s.Status.RecordAnswer(peer, follow.Answer{}, err)
+			s.Status.RecordAnswer(ctx, peer, follow.Answer{}, err)
 			continue
 		}
 		err = other.refreshState(ctx, s.Dir.Name)
 		state := other.candidate
-		s.Status.RecordAnswer(peer, state.answer, err)
+		s.Status.RecordAnswer(ctx, peer, state.answer, err)
 		outranks := state.primary || (!current.inContact && state.beats(current))
 		beats := err == nil && outranks && s.sameDirectory(ctx, other)
 		other.Close()

@@ -181,10 +181,10 @@ func (s *Selector) queryAll(ctx context.Context, own *follow.Copy, binding Bindi
 		queries.Go(func() {
 			src, err := s.query(ctx, own, binding, peer)
 			if err != nil {
-				s.Status.RecordAnswer(peer, follow.Answer{}, err)
+				s.Status.RecordAnswer(ctx, peer, follow.Answer{}, err)
 				err = follow.SiteError{Peer: peer, Err: err}
 			} else {
-				s.Status.RecordAnswer(peer, src.answer, nil)
+				s.Status.RecordAnswer(ctx, peer, src.answer, nil)
 			}
 			answers <- answer{src, err}
 		})
