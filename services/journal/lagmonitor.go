@@ -308,6 +308,9 @@ func (c *lagMonitor) checkCopy(ctx context.Context, f events.PositionCommitted) 
 	lag := copyLag{bytes: head.Bytes - min(head.Bytes, f.Mark.Bytes), bound: bound}
 	stalled := c.lastPosition[f.Client] == f.Mark.Position
 	lag.diskFull = stalled && c.Dir.Service.Space.Check(diskspace.Data) != nil
+	if _, seen := c.lastPosition[f.Client]; !seen && c.precedesJournal(ctx, f) {
+		return false, c.disconnect(ctx, f)
+	}
 	c.lastPosition[f.Client] = f.Mark.Position
 	if f.State == events.ClientDisconnected || !lag.blocksWriters() {
 		delete(c.overSince, f.Client)
@@ -325,6 +328,17 @@ func (c *lagMonitor) checkCopy(ctx context.Context, f events.PositionCommitted) 
 	detail := fmt.Sprintf("it lags by %s after %s, and will be synced again", mebibytes(lag.bytes), now.Sub(since).Round(time.Second))
 	c.res.dir.Log.Error("the journal does not wait for a copy any more", "client", f.Client, "detail", detail)
 	return false, nil
+}
+
+// precedesJournal reports whether the journal waits for a copy although it lacks the entries that this copy needs. That is
+// so if the copy's node was away while a resync recreated the journal.
+func (c *lagMonitor) precedesJournal(ctx context.Context, f events.PositionCommitted) bool {
+	lagged := f.Mark.Position != 0 && f.Mark.Position < c.began.Position
+	if f.State != events.ClientConnected || !lagged {
+		return false
+	}
+	_, err := applier.Find(ctx, c.Journal, f.Mark)
+	return errors.Is(err, applier.ErrTrimmed)
 }
 
 // duplicateGrace is how long after an opening the journal is retained for a duplicate copy that an earlier owner saw,
