@@ -293,8 +293,9 @@ func (st *Status) setDuplicated(duplicated bool) {
 const fullRetryInterval = 500 * time.Millisecond
 
 // WhileFull calls the function store, and retries it for as long as it fails for lack of space at this site. Meanwhile
-// it shows the shortage in the status and requests trims of the journal.
+// it shows the shortage in the status, requests trims of the journal, and gives up followers that prevent those.
 func (st *Status) WhileFull(ctx context.Context, store func() error) error {
+	downstream := downstreamWatch{dir: st.dir}
 	for waited := false; ; waited = true {
 		err := store()
 		if !errors.Is(err, bus.ErrFull) || ctx.Err() != nil {
@@ -308,6 +309,9 @@ func (st *Status) WhileFull(ctx context.Context, store func() error) error {
 		}
 		st.setFull(err)
 		if own := st.Copy(); own != nil {
+			if errors.Is(err, bus.ErrBound) {
+				downstream.check(ctx, own.Applier.Marks().Committed.Position)
+			}
 			own.Applier.RequestTrim()
 		}
 		wait.Sleep(ctx, fullRetryInterval)

@@ -1,0 +1,56 @@
+package follow
+
+import (
+	"context"
+	"time"
+
+	"tidemark/events"
+)
+
+// downstreamStalls is for how many stall timeouts a full journal waits for a follower that commits nothing.
+const downstreamStalls = 3
+
+// downstreamWatch frees a replica's full journal of its own followers that have stopped. Without it, one dead site or
+// node would stop this replica too, for good.
+type downstreamWatch struct {
+	dir       *Directory
+	since     time.Time                  // when positions were read
+	positions map[string]events.Position // by follower
+}
+
+// check is called repeatedly while the journal is full. committed is the commit position of this node's copy.
+func (w *downstreamWatch) check(ctx context.Context, committed events.Position) {
+	if time.Since(w.since) < downstreamStalls*w.dir.Timeouts.Stall {
+		return
+	}
+
+	before := w.positions
+	w.since = time.Now()
+	w.positions = map[string]events.Position{}
+	for _, f := range w.dir.Service.Followers.Others(w.dir.ID) {
+		if f.State != events.ClientConnected || f.Mark.Position >= committed {
+			continue
+		}
+		w.positions[f.Client] = f.Mark.Position
+		if last, known := before[f.Client]; known && last == f.Mark.Position {
+			w.release(ctx, f)
+		}
+	}
+}
+
+// release makes the journal stop waiting for a follower. Another site is only unregistered, because it may catch up
+// from the primary, and must be able to follow this site again then.
+func (w *downstreamWatch) release(ctx context.Context, f events.PositionCommitted) {
+	var err error
+	s := w.dir.Service
+	if f.Site == s.Node.Site.UUID {
+		_, err = s.Followers.Disconnect(ctx, s.Bus, w.dir.ID, f.Client)
+	} else {
+		err = s.Followers.Unregister(ctx, s.Bus, w.dir.ID, f.Client)
+	}
+	if err != nil { // a later check tries again
+		w.dir.Log.Warn("the journal still waits for a client that has stopped", "client", f.Client, "error", err)
+		return
+	}
+	w.dir.Log.Warn("the journal is full, and does not wait for a client any more", "client", f.Client, "position", f.Mark.Position.String())
+}
