@@ -46,6 +46,8 @@ type lagMonitor struct {
 	idle map[string]*idleClock
 	// lastPosition is the position of each copy at this site at the last check.
 	lastPosition map[string]events.Position
+	// located has the copies at this site whose position the journal is known to reach.
+	located map[string]bool
 	// duplicated has the names under which two copies have reported.
 	duplicated map[string]bool
 	// opened is when the directory was opened, and began where its journal ended then.
@@ -68,6 +70,7 @@ func newLagMonitor(od *openDirectory) *lagMonitor {
 		disconnected: map[string]bool{},
 		overSince:    map[string]time.Time{},
 		idle:         map[string]*idleClock{},
+		located:      map[string]bool{},
 		duplicated:   map[string]bool{},
 		lastPosition: map[string]events.Position{},
 		opened:       time.Now(),
@@ -161,7 +164,7 @@ func (c *lagMonitor) check(ctx context.Context) error {
 				stretch = true
 				slow = true
 			}
-			errs = errors.Join(errs, err)
+			errs = errors.Join(errs, err, c.disconnectIfOutdated(ctx, f))
 			continue
 		}
 
@@ -308,9 +311,6 @@ func (c *lagMonitor) checkCopy(ctx context.Context, f events.PositionCommitted) 
 	lag := copyLag{bytes: head.Bytes - min(head.Bytes, f.Mark.Bytes), bound: bound}
 	stalled := c.lastPosition[f.Client] == f.Mark.Position
 	lag.diskFull = stalled && c.Dir.Service.Space.Check(diskspace.Data) != nil
-	if _, seen := c.lastPosition[f.Client]; !seen && c.precedesJournal(ctx, f) {
-		return false, c.disconnect(ctx, f)
-	}
 	c.lastPosition[f.Client] = f.Mark.Position
 	if f.State == events.ClientDisconnected || !lag.blocksWriters() {
 		delete(c.overSince, f.Client)
@@ -330,15 +330,23 @@ func (c *lagMonitor) checkCopy(ctx context.Context, f events.PositionCommitted) 
 	return false, nil
 }
 
-// precedesJournal reports whether the journal waits for a copy although it lacks the entries that this copy needs. That is
+// disconnectIfOutdated disconnects a copy at this site that needs entries from before the journal's beginning. That is
 // so if the copy's node was away while a resync recreated the journal.
-func (c *lagMonitor) precedesJournal(ctx context.Context, f events.PositionCommitted) bool {
+func (c *lagMonitor) disconnectIfOutdated(ctx context.Context, f events.PositionCommitted) error {
 	lagged := f.Mark.Position != 0 && f.Mark.Position < c.began.Position
-	if f.State != events.ClientConnected || !lagged {
-		return false
+	if f.State != events.ClientConnected || !lagged || c.located[f.Client] {
+		return nil
 	}
 	_, err := applier.Find(ctx, c.Journal, f.Mark)
-	return errors.Is(err, applier.ErrTrimmed)
+	switch {
+	case errors.Is(err, applier.ErrTrimmed):
+		c.res.dir.Log.Warn("the journal does not wait for a copy any more", "client", f.Client, "detail", err.Error())
+		return c.disconnect(ctx, f)
+	case err == nil, errors.Is(err, applier.ErrDiverged): // a diverged copy repairs itself
+		c.located[f.Client] = true
+		return nil
+	}
+	return err
 }
 
 // duplicateGrace is how long after an opening the journal is retained for a duplicate copy that an earlier owner saw,

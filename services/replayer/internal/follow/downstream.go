@@ -32,25 +32,26 @@ func (w *downstreamWatch) check(ctx context.Context, committed events.Position) 
 			continue
 		}
 		w.positions[f.Client] = f.Mark.Position
-		if last, known := before[f.Client]; known && last == f.Mark.Position {
-			w.release(ctx, f)
+		if last, known := before[f.Client]; !known || last != f.Mark.Position {
+			continue
+		}
+		w.dir.Log.Warn("the journal is full, and gives up a client that has stopped", "client", f.Client)
+		if err := w.release(ctx, f); err != nil {
+			w.dir.Log.Warn("giving up the client failed; the next check tries again", "client", f.Client, "error", err)
 		}
 	}
 }
 
 // release makes the journal stop waiting for a follower. Another site is only unregistered, because it may catch up
 // from the primary, and must be able to follow this site again then.
-func (w *downstreamWatch) release(ctx context.Context, f events.PositionCommitted) {
-	var err error
+func (w *downstreamWatch) release(ctx context.Context, f events.PositionCommitted) error {
+	if err := w.dir.Token.Check(ctx); err != nil { // another node may host the directory by now
+		return err
+	}
 	s := w.dir.Service
 	if f.Site == s.Node.Site.UUID {
-		_, err = s.Followers.Disconnect(ctx, s.Bus, w.dir.ID, f.Client)
-	} else {
-		err = s.Followers.Unregister(ctx, s.Bus, w.dir.ID, f.Client)
+		_, err := s.Followers.Disconnect(ctx, s.Bus, w.dir.ID, f.Client)
+		return err
 	}
-	if err != nil { // a later check tries again
-		w.dir.Log.Warn("the journal still waits for a client that has stopped", "client", f.Client, "error", err)
-		return
-	}
-	w.dir.Log.Warn("the journal is full, and does not wait for a client any more", "client", f.Client, "position", f.Mark.Position.String())
+	return s.Followers.Unregister(ctx, s.Bus, w.dir.ID, f.Client)
 }
