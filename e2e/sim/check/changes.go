@@ -145,6 +145,11 @@ func (c *Checker) demandChanged(cmd *command, ch change) {
 	now := c.world.Now()
 	ch.Confirm(now, ch.contents...)
 	ch.Flush(now, now)
+	// If the owner has just stopped, another copy serves the data that it has. The next audit demands the change then.
+	nodeIsDown := len(cmd.site.RunningNodes()) < len(cmd.site.Nodes)
+	if nodeIsDown && !c.world.UnchangedSince(cmd.began) {
+		return
+	}
 	content, err := readAt(cmd.site, ch.name)
 	if err == nil {
 		c.demandMoment(ch.image, content, moment{{From: now.Add(1)}}, notDone, "after "+cmd.String()+", "+ch.name)
