@@ -24,22 +24,30 @@ func (w *downstreamWatch) check(ctx context.Context, committed events.Position) 
 		return
 	}
 
-	before := w.positions
 	w.since = time.Now()
-	w.positions = map[string]events.Position{}
-	for _, f := range w.dir.Service.Followers.Others(w.dir.ID) {
-		if f.State != events.ClientConnected || f.Mark.Position >= committed {
-			continue
-		}
-		w.positions[f.Client] = f.Mark.Position
-		if last, known := before[f.Client]; !known || last != f.Mark.Position {
-			continue
-		}
+	for _, f := range w.observe(w.dir.Service.Followers.Others(w.dir.ID), committed) {
 		w.dir.Log.Warn("the journal is full, and gives up a client that has stopped", "client", f.Client)
 		if err := w.release(ctx, f); err != nil {
 			w.dir.Log.Warn("giving up the client failed; the next check tries again", "client", f.Client, "error", err)
 		}
 	}
+}
+
+// observe records the positions of the followers that keep the journal from being trimmed up to committed. It returns
+// those of them that were at the same position in the previous call.
+func (w *downstreamWatch) observe(followers []events.PositionCommitted, committed events.Position) (stopped []events.PositionCommitted) {
+	before := w.positions
+	w.positions = map[string]events.Position{}
+	for _, f := range followers {
+		if f.State != events.ClientConnected || f.Mark.Position >= committed {
+			continue
+		}
+		w.positions[f.Client] = f.Mark.Position
+		if last, known := before[f.Client]; known && last == f.Mark.Position {
+			stopped = append(stopped, f)
+		}
+	}
+	return stopped
 }
 
 // release makes the journal stop waiting for a follower. Another site is only unregistered, because it may catch up
