@@ -369,8 +369,9 @@ func (g Goal) decideConflict(p *pair, giveUp Step) decision {
 	case !keepsTheirs && !promotedOver(p):
 		return because(Blocked, "site %s was not promoted over this site; fail back there, or choose a history with --keep SITE", p.peer.Site).
 			as(fault.SplitBrain)
-	case !keepsTheirs && writtenAfter(sides) == api.WrittenUnknown && isOutdated(sides, p.there.status.Tag):
-		return because(Unknown, "its histories have not been compared since site %s was promoted", p.peer.Site)
+	case !keepsTheirs && writtenAfter(sides) == api.WrittenUnknown && isOutdated(sides, p):
+		return because(Unknown, "its histories have not been compared since site %s was promoted; try again, or choose a history with --keep SITE",
+			p.peer.Site).as(fault.SplitBrain)
 	case !keepsTheirs && writtenAfter(sides) == api.WrittenUnknown:
 		return because(inDoubt(sides), "this site cannot tell whether guests wrote here after site %s was promoted (%s); choose a history with --keep SITE",
 			p.peer.Site, whyInDoubt(sides)).as(fault.SplitBrain)
@@ -417,9 +418,13 @@ func writtenAfter(s *api.Split) api.Written {
 	return api.WrittenUnknown
 }
 
-// isOutdated reports whether a split brain was described before the other site claimed its present tag. s may be nil.
-func isOutdated(s *api.Split, theirs events.Tag) bool {
-	return s != nil && s.Theirs.End != 0 && s.Theirs.End.Tag() < theirs
+// isOutdated reports whether s describes a split brain with the pair's other site, as it was before that site claimed
+// its present tag. s may be nil.
+func isOutdated(s *api.Split, p *pair) bool {
+	if s == nil || s.Peer != p.peer.Site {
+		return false
+	}
+	return s.Theirs.End != 0 && s.Theirs.End.Tag() < p.there.status.Tag
 }
 
 // inDoubt returns the step for a directory if this site cannot tell whether guests wrote here after the other site's

@@ -61,8 +61,11 @@ func TestDecide(t *testing.T) {
 	wasReplaced := func(s *side) { s.status.Replaced, s.status.Split = &api.Replacement{Sides: s.status.Split}, nil }
 	promotedLast := func(s *side) { s.status.Split.Ours.Promoted = 7 }
 	earlier := func(s *side) { s.status.Split.PromotedOver.LastWrite, s.status.Split.PromotedOver.At = 4, 5 }
-	comparedAt := func(tag events.Tag) func(*side) {
-		return func(s *side) { s.status.Split.Theirs.End = events.At(tag, 0) }
+	comparedWith := func(site string, tag events.Tag) func(*side) {
+		return func(s *side) {
+			s.status.Split.Peer = site
+			s.status.Split.Theirs.End = events.At(tag, 0)
+		}
 	}
 	inTag := func(tag events.Tag) func(*side) { return func(s *side) { s.status.Tag = tag } }
 	demoted := func(s *side) { s.status.Demoted, s.status.Primary = true, "" }
@@ -153,8 +156,9 @@ func TestDecide(t *testing.T) {
 		{"killed after yielding", back, replica(before), primary(), nil, Resync},
 		{"killed in the resync", back, replica(before, state(stateResync)), primary(), nil, Wait},
 		{"the other clock was not read", back, primary(split(api.WrittenUnknown), earlier), primary(), nil, Unknown},
-		{"compared before the promotion", back, primary(oldNode, comparedAt(3)), primary(inTag(4)), nil, Unknown},
-		{"compared after the promotion", back, primary(oldNode, comparedAt(4)), primary(inTag(4)), nil, Blocked},
+		{"compared before the promotion", back, primary(oldNode, comparedWith("west", 3)), primary(inTag(4)), nil, Unknown},
+		{"compared after the promotion", back, primary(oldNode, comparedWith("west", 4)), primary(inTag(4)), nil, Blocked},
+		{"compared with a third site", back, primary(oldNode, comparedWith("north", 3)), primary(inTag(4)), nil, Blocked},
 		{"release 0.3.0 here", back, primary(oldNode), primary(), nil, Blocked},
 		{"sent to the promoted site", back, primary(), primary(wasReplaced), nil, Blocked},
 		{"promoted last", back, primary(before, promotedLast), primary(), nil, Blocked},
