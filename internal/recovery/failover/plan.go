@@ -55,6 +55,7 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 
 	sizes := m.inspect(ctx)
 	m.checkSpace(sizes, m.discardedSizes(ctx))
+	m.checkWritable()
 	b, err := m.Here.Connect()
 	if err != nil {
 		return Plan{}, err

@@ -3,7 +3,9 @@ package failover
 import (
 	"maps"
 	"slices"
+	"strings"
 
+	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
@@ -77,6 +79,50 @@ func (g Goal) checkLogSpace(p *pair, d decision) decision {
 			as(fault.NoSpace).try(p.peer.place().Step("df"))
 	}
 	return d
+}
+
+// checkWritable looks for directories that would take no writes here, because disks are too full. It blocks a planned
+// move, whose guests can stay where they are. A directory without a usable primary gets only a note, because its
+// promotion may use the disk's reserve.
+func (m *Move) checkWritable() {
+	for _, t := range m.at(Wait, Switch, Promote, Force) {
+		isPlanned := t.step == Wait || t.step == Switch
+		full := t.here.fullMasters(m.view.disks)
+		switch {
+		case isPlanned && m.Discard: // the move frees space first
+		case isPlanned && full != "":
+			t.block(because(Blocked, "the disk of %s is full, so guests could not write here; free space, or enlarge it", full).
+				as(fault.NoSpace).try(hints.Here("df")))
+		case full != "":
+			m.notes.Add(t.name.String(), "the disk of "+full+" is full, so guests will not come up here until you free space")
+		case t.step == Force && t.here.status.FullDisk != "": // such as a quota, or a limit that only background work has
+			m.notes.Add(t.name.String(), t.here.status.FullDisk+"; guests may lack space here")
+		}
+	}
+}
+
+// fullMasters names the nodes of masters whose disks refuse guests' writes, if the other masters are no quorum.
+// Otherwise it returns "". A node without a report in disks counts as having space.
+func (s *side) fullMasters(disks map[string]api.Disk) string {
+	masters := []string{s.Node}
+	quorum := 1
+	if s.Cluster != nil && len(s.Cluster.Nodes) > 0 {
+		members := slices.DeleteFunc(slices.Clone(s.Cluster.Nodes), func(m api.Member) bool { return !isRunningMaster(m) })
+		masters = lists.Map(members, func(m api.Member) string { return m.Node })
+		quorum = s.Cluster.Quorum
+	}
+
+	var full []string
+	for _, node := range masters {
+		space := diskspace.Store{Free: disks[node].FreeBytes, Reserve: disks[node].ReserveBytes}
+		if !space.Admits(diskspace.Data) {
+			full = append(full, "node "+node)
+		}
+	}
+	if len(masters)-len(full) >= quorum {
+		return ""
+	}
+	return strings.Join(full, " and ")
 }
 
 // needsCopy reports whether the move needs space at this site for a whole new copy of the directory. That is so for a

@@ -41,6 +41,39 @@ func TestEachNodeNeedsRoom(t *testing.T) {
 	}
 }
 
+func TestFullDisksStopOnlyAPlannedMove(t *testing.T) {
+	one := masters(api.MemberHealthy)
+	three := masters(api.MemberHealthy, api.MemberHealthy, api.MemberHealthy)
+	oneGone := masters(api.MemberHealthy, api.MemberHealthy, api.MemberGone)
+	for name, c := range map[string]struct {
+		copies     func(*side)
+		full       []string
+		discard    bool
+		step, want Step
+		noted      bool
+	}{
+		"room":                 {one, nil, false, Switch, Switch, false},
+		"planned":              {one, []string{"a"}, false, Switch, Blocked, false},
+		"the move frees space": {one, []string{"a"}, true, Switch, Switch, false},
+		"forced":               {one, []string{"a"}, false, Force, Force, true},
+		"primary nowhere":      {one, []string{"a"}, false, Promote, Promote, true},
+		"a quorum has room":    {three, []string{"a"}, false, Force, Force, false},
+		"only one has room":    {three, []string{"b", "c"}, false, Switch, Blocked, false},
+		"one full, one gone":   {oneGone, []string{"a"}, false, Force, Force, true},
+	} {
+		disks := map[string]api.Disk{"a": {FreeBytes: 100, ReserveBytes: 100}}
+		for _, node := range c.full {
+			disks[node] = api.Disk{FreeBytes: 99, ReserveBytes: 100}
+		}
+		d := &task{pair: &pair{here: replica(c.copies)}, decision: decision{step: c.step}}
+		m := &Move{Config: Config{Goal: Goal{Discard: c.discard}}, tasks: []*task{d}, view: view{disks: disks}}
+		m.checkWritable()
+		if noted := len(m.notes) > 0; d.step != c.want || noted != c.noted {
+			t.Errorf("%s: %s (%s), notes %v", name, d.step, d.why, m.notes)
+		}
+	}
+}
+
 func TestDiscardsOneAtATime(t *testing.T) {
 	m := &Move{Config: Config{Goal: Goal{Discard: true}}}
 	for range 3 {
