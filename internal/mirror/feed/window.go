@@ -48,7 +48,7 @@ type Sample struct {
 	At    time.Time     // when the probe returned
 	Trip  time.Duration // round trip of a probe, queued after all data in flight
 	Least time.Duration // the shortest recent trip; set by the window
-	Last  time.Duration // the trip of the previous probe; set by the window
+	Last  time.Duration // the trip of the previous probe outside a lull; set by the window
 	Bytes int64         // received
 	Over  time.Duration
 	Full  bool // the window limited the sending
@@ -121,6 +121,7 @@ type Window struct {
 	fills          wait.Signal // notified when it becomes full
 	rate           float64
 	trip           time.Duration // of the last sample
+	loadedTrip     time.Duration // of the last sample outside a lull, whose short queue says nothing about the limit
 	deliveredUntil time.Time     // all that was sent over the link before this time has arrived
 	minTrip        time.Duration // the shortest trip since the last lull began
 	peak           int64         // the largest limit that was full since then
@@ -161,7 +162,6 @@ func (w *Window) Fit(s Sample) {
 	defer w.mu.Unlock()
 	s.Full = w.full
 	w.full = false
-	s.Last = w.trip
 	w.trip = s.Trip
 	w.deliveredUntil = time.Now().Add(-s.Trip)
 	w.feeds.sample(s)
@@ -184,6 +184,8 @@ func (w *Window) Fit(s Sample) {
 		w.minTrip = s.Trip
 	}
 	s.Least = w.minTrip
+	s.Last = w.loadedTrip
+	w.loadedTrip = s.Trip
 	if s.Full && s.queue() >= s.tolerated() {
 		w.settled = true
 	}

@@ -147,6 +147,31 @@ func TestSettledWindowIgnoresOneShortTrip(t *testing.T) {
 	}
 }
 
+// After a lull the queue is short until all windows have filled again. The first to measure that must not take the
+// share of the others.
+func TestSettledWindowKeepsItsSizeAfterALull(t *testing.T) {
+	t.Parallel()
+	const delay = 50 * time.Millisecond
+	w := NewWindow()
+	minute := time.Unix(6e8, 0)
+	fit := func(at, trip time.Duration) {
+		inFlight := w.Left()
+		w.recordFrame(0, true, true)
+		w.Fit(Sample{At: minute.Add(at), Trip: trip, Bytes: inFlight, Over: trip})
+	}
+	fit(-2*time.Second, delay)
+	fit(-time.Second, 4*delay)
+	fit(0, 4*delay) // begins the lull
+	limit := w.Limit()
+	for range lullSamples + 1 {
+		fit(lullMin, delay)
+	}
+	fit(lullMin, 2*delay)
+	if next := w.Limit(); next > limit*5/4 {
+		t.Errorf("the window has grown from %d to %d bytes", limit, next)
+	}
+}
+
 // Other traffic, such as a site of release 0.5.0 that fills the way back, adds a queue that no smaller window shortens.
 func TestWindowRecoversFromAForeignQueue(t *testing.T) {
 	t.Parallel()
