@@ -33,6 +33,7 @@ type generator struct {
 	directories        []*directory
 	primary            string   // the site to which the pool was last moved
 	undo               []string // the steps that end the present faults
+	limits             []string // the commands that lift the low bandwidth limits since the last recover
 	siteFlags          string   // for each site
 	names              int
 }
@@ -226,8 +227,13 @@ func (g *generator) pause() {
 }
 
 func (g *generator) recover() {
+	// A slow copy is no fault, so no advice lifts its limit, and it could need longer than recover waits.
+	for _, lift := range g.limits {
+		g.add("%s", lift)
+	}
 	g.add("recover")
 	g.undo = nil
+	g.limits = nil
 }
 
 // command adds a command. Now and then a fault strikes while it runs.

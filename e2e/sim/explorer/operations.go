@@ -240,7 +240,9 @@ func (g *generator) pauseReplica(d *directory) {
 func (g *generator) resyncSlowly(d *directory) {
 	site := g.other(g.sites, g.primary)
 	g.add("try %s: mirror pause %s\nwait 40s\naudit", site, d.name)
-	g.begin(fmt.Sprintf("try %s: mirror set %s --bandwidth 4KiB", site, d.name), fmt.Sprintf("try %s: mirror set %s --bandwidth 0", site, d.name))
+	lift := fmt.Sprintf("try %s: mirror set %s --bandwidth 0", site, d.name)
+	g.begin(fmt.Sprintf("try %s: mirror set %s --bandwidth 4KiB", site, d.name), lift)
+	g.limits = append(g.limits, lift)
 	g.add("try %s: mirror resync %s\ntry %[1]s: mirror resume %[2]s\nwait 5s\naudit", site, d.name)
 }
 
