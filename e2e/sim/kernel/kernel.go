@@ -65,8 +65,9 @@ func Run(seed uint64, main func(*Kernel) (exitCode int)) error {
 	if err := syscall.Sethostname([]byte("simulator")); err != nil {
 		return fmt.Errorf("set the host name: %w", err)
 	}
-	// The first call for a signal waits for a thread, which must happen outside the bubble.
-	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
+	// The first call for a signal waits for a thread, which must happen outside the bubble. It also holds a lock of the whole
+	// simulator meanwhile, which a simulated process that is killed just then would never release.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP, syscall.SIGPIPE)
 	runtime.MemProfileRate = 0
 	runtime.GC()
 	k := &Kernel{disks: map[uint64]*Disk{}, files: map[int]*openFile{}}
