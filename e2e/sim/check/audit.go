@@ -141,7 +141,7 @@ func (c *Checker) auditReplicaAge(st status, row overview.Row, im *image, rule s
 				}
 			}
 		}
-		if age > seconds(lag)+silenceTolerance && !mayNotKnow {
+		if age > seconds(lag)+silenceTolerance && !mayNotKnow && !c.followsRemainingSide(im, content) {
 			c.fail(rule, "%s states a lag of %.0fs, but %s at %s lacks the writes of %s", st.site.Name, lag, im.name, at.Name, age)
 		}
 	}
@@ -154,6 +154,18 @@ func (c *Checker) auditReplicaAge(st status, row overview.Row, im *image, rule s
 			demand(at, max(r.Seconds, r.SilentFor))
 		}
 	}
+}
+
+// followsRemainingSide reports whether a copy lacks only the writes of a history that an operator has removed. The model
+// still counts those as the newest, until a guest opens the image again.
+func (c *Checker) followsRemainingSide(im *image, content model.Content) bool {
+	if !im.directory.sideRemoved {
+		return false
+	}
+	primary := c.Primary(im.directory.name)
+	hasPrimary, _ := isPrimary(primary, im.directory.name)
+	atPrimary, err := readAt(primary, im.name)
+	return hasPrimary && err == nil && atPrimary == content
 }
 
 // canCheckAge reports whether a site that does not say OK states the age of an image's replica, and the model knows the

@@ -46,6 +46,7 @@ func (d *directory) contest(since time.Time, newest model.Stamp) {
 func (d *directory) agree(now time.Time) {
 	if d.contested {
 		d.contested, d.agreed, d.contests[len(d.contests)-1].To = false, now, now
+		d.sideRemoved = false
 	}
 }
 

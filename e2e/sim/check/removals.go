@@ -17,6 +17,9 @@ func (c *Checker) expectRemoval(cmd *command) func() {
 		d := c.directory(cmd.word(2))
 		wasPrimary, _ := isPrimary(cmd.site, d.name)
 		return func() {
+			if cmd.Code == 0 && wasPrimary && d.contested {
+				d.sideRemoved = true
+			}
 			if cmd.Code == 0 && wasPrimary && d.contested && d.forcedBy == cmd.site && len(c.running) == 1 {
 				d.removedBy = cmd.site
 			}
