@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -17,6 +18,31 @@ import (
 
 // trialPrefix begins the name of an empty stream that exists for a moment, to see whether streams can be created.
 const trialPrefix = "TIDEMARK_TRIAL_"
+
+// A server that has just returned takes requests before the cluster's leader has its report, without which the leader
+// places nothing there.
+const (
+	// rejoinTimeout is how long the creation of a stream waits for any server that counts as offline.
+	rejoinTimeout = 3 * time.Second
+	// reportTimeout is how long it waits if all servers are connected. A report can be lost with a broken connection, and
+	// NATS sends the next one within 10 s.
+	reportTimeout = 11 * time.Second
+	// rejoinInterval is the pause between the attempts.
+	rejoinInterval = 300 * time.Millisecond
+)
+
+// mayBeRejoining reports whether the creation of a stream should go on waiting for a server that counts as offline. A
+// server that is really down must not hold the error back until the operator's command has timed out.
+func (b *Bus) mayBeRejoining(ctx context.Context, waited time.Duration) bool {
+	if waited <= rejoinTimeout {
+		return true
+	}
+	others, err := b.otherServers(ctx, events.StreamPools)
+	// A killed server is not listed as offline for a long time, but it sends no heartbeats.
+	isSilent := func(p *jetstream.PeerInfo) bool { return !p.Current || p.Active > rejoinTimeout }
+	allConnected := err == nil && !slices.ContainsFunc(others, isSilent)
+	return allConnected && waited <= reportTimeout
+}
 
 // otherServers returns the servers of a stream besides its leader.
 func (b *Bus) otherServers(ctx context.Context, stream string) ([]*jetstream.PeerInfo, error) {

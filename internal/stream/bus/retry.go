@@ -235,23 +235,15 @@ func (r retryingJS) Stream(ctx context.Context, name string) (jetstream.Stream, 
 	return retryingStream{s, r.bus, name}, nil
 }
 
-// rejoinTimeout is how long the creation of a stream waits for a server that counts as offline. A server that has just
-// returned takes requests before the cluster's leader has its report. If that report is lost with a broken connection,
-// NATS sends the next one within 10 s.
-const rejoinTimeout = 11 * time.Second
-
-// rejoinInterval is the pause between those attempts.
-const rejoinInterval = 300 * time.Millisecond
-
 // CreateStream implements [jetstream.JetStream]. If the stream cannot be placed because a server counts as offline, it
-// retries for up to rejoinTimeout, because that server may just have returned.
+// retries for as long as that server may just have returned.
 func (r retryingJS) CreateStream(ctx context.Context, cfg jetstream.StreamConfig) (jetstream.Stream, error) {
 	create := func(ctx context.Context) (jetstream.Stream, error) { return r.JetStream.CreateStream(ctx, cfg) }
 	for began := time.Now(); ; {
 		// Given the stream's name, retried would resend at the stream's first election, which comes just before the reply.
 		s, err := retried(ctx, r.bus, "", create)
 		offline := codeOf(err) == codeNoPlacement && strings.Contains(err.Error(), "peer offline")
-		if !offline || time.Since(began) > rejoinTimeout || !wait.Sleep(ctx, rejoinInterval) {
+		if !offline || !r.bus.mayBeRejoining(ctx, time.Since(began)) || !wait.Sleep(ctx, rejoinInterval) {
 			return s, err
 		}
 	}
