@@ -123,7 +123,8 @@ type directory struct {
 	reconfigured, moved time.Time
 	// removedBy is the site that has removed it after its forced promotion, until its name is used or promoted again.
 	removedBy *world.Site
-	// sideRemoved is set if an operator has removed one of its histories during the open contest.
+	// sideRemoved is set if an operator has removed one of its histories during the open contest, since the last forced
+	// promotion.
 	sideRemoved bool
 	// backedUp is when the operator began its last successful backup.
 	backedUp time.Time

@@ -97,6 +97,7 @@ func (c *Checker) expectMove(cmd *command) func() {
 			o, _ := lists.Find(report.Directories, func(o outcome) bool { return o.Directory == im.directory.name })
 			if !slices.Contains([]string{"already_primary", "skipped", "blocked"}, o.Result) {
 				im.directory.forced, im.directory.forcedBy = c.world.Now(), cmd.site
+				im.directory.sideRemoved = false // there may be two sides again
 				im.excuses = append(im.excuses, c.excuseOf(cmd, o, im, copies[im]))
 			}
 		}
