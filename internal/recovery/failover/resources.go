@@ -85,11 +85,12 @@ func (g Goal) checkLogSpace(p *pair, d decision) decision {
 // move, whose guests can stay where they are. A directory without a usable primary gets only a note, because its
 // promotion may use the disk's reserve.
 func (m *Move) checkWritable() {
-	for _, t := range m.at(Wait, Switch, Promote, Force) {
-		isPlanned := t.step == Wait || t.step == Switch
+	freesSpace := m.Discard && m.count((*task).resyncs) > 0
+	for _, t := range m.at(Yield, Resync, Wait, Switch, Promote, Force) {
+		isPlanned := !m.Force && t.step != Promote
 		full := t.here.fullMasters(m.view.disks)
 		switch {
-		case isPlanned && m.Discard: // the move frees space first
+		case isPlanned && freesSpace:
 		case isPlanned && full != "":
 			t.block(because(Blocked, "the disk of %s is full, so guests could not write here; free space, or enlarge it", full).
 				as(fault.NoSpace).try(hints.Here("df")))

@@ -45,28 +45,34 @@ func TestFullDisksStopOnlyAPlannedMove(t *testing.T) {
 	one := masters(api.MemberHealthy)
 	three := masters(api.MemberHealthy, api.MemberHealthy, api.MemberHealthy)
 	oneGone := masters(api.MemberHealthy, api.MemberHealthy, api.MemberGone)
+	planned := Goal{}
+	forced := Goal{Force: true}
+	discard := Goal{Back: true, Discard: true}
 	for name, c := range map[string]struct {
 		copies     func(*side)
 		full       []string
-		discard    bool
+		goal       Goal
 		step, want Step
 		noted      bool
 	}{
-		"room":                 {one, nil, false, Switch, Switch, false},
-		"planned":              {one, []string{"a"}, false, Switch, Blocked, false},
-		"the move frees space": {one, []string{"a"}, true, Switch, Switch, false},
-		"forced":               {one, []string{"a"}, false, Force, Force, true},
-		"primary nowhere":      {one, []string{"a"}, false, Promote, Promote, true},
-		"a quorum has room":    {three, []string{"a"}, false, Force, Force, false},
-		"only one has room":    {three, []string{"b", "c"}, false, Switch, Blocked, false},
-		"one full, one gone":   {oneGone, []string{"a"}, false, Force, Force, true},
+		"room":                 {one, nil, planned, Switch, Switch, false},
+		"planned":              {one, []string{"a"}, planned, Switch, Blocked, false},
+		"fail-back":            {one, []string{"a"}, Goal{Back: true}, Yield, Blocked, false},
+		"the move frees space": {one, []string{"a"}, discard, Resync, Resync, false},
+		"nothing to discard":   {one, []string{"a"}, discard, Switch, Blocked, false},
+		"forced":               {one, []string{"a"}, forced, Force, Force, true},
+		"forced again":         {one, []string{"a"}, forced, Wait, Wait, true},
+		"primary nowhere":      {one, []string{"a"}, planned, Promote, Promote, true},
+		"a quorum has room":    {three, []string{"a"}, forced, Force, Force, false},
+		"only one has room":    {three, []string{"b", "c"}, planned, Switch, Blocked, false},
+		"one full, one gone":   {oneGone, []string{"a"}, forced, Force, Force, true},
 	} {
 		disks := map[string]api.Disk{"a": {FreeBytes: 100, ReserveBytes: 100}}
 		for _, node := range c.full {
 			disks[node] = api.Disk{FreeBytes: 99, ReserveBytes: 100}
 		}
 		d := &task{pair: &pair{here: replica(c.copies)}, decision: decision{step: c.step}}
-		m := &Move{Config: Config{Goal: Goal{Discard: c.discard}}, tasks: []*task{d}, view: view{disks: disks}}
+		m := &Move{Config: Config{Goal: c.goal}, tasks: []*task{d}, view: view{disks: disks}}
 		m.checkWritable()
 		if noted := len(m.notes) > 0; d.step != c.want || noted != c.noted {
 			t.Errorf("%s: %s (%s), notes %v", name, d.step, d.why, m.notes)
