@@ -228,8 +228,11 @@ func (g *generator) pause() {
 
 func (g *generator) recover() {
 	// A slow copy is no fault, so no advice lifts its limit, and it could need longer than recover waits.
-	for _, lift := range g.limits {
-		g.add("%s", lift)
+	if len(g.limits) > 0 {
+		// The site must be up to lift it.
+		for _, step := range slices.Concat(g.undo, []string{"wait 15s"}, g.limits) {
+			g.add("%s", step)
+		}
 	}
 	g.add("recover")
 	g.undo = nil
