@@ -51,13 +51,15 @@ type treeFollower struct {
 func (t *treeFollower) run(ctx context.Context) {
 	logged := treeProblems{}
 	delay := treePollMin
+	var tookBefore time.Duration
 	for ctx.Err() == nil {
 		wanted := statelog.Get(t.stateLog, (*state.State).WantedTrees)
 		all := t.followPools(ctx, poolsOf(wanted))
 		if ctx.Err() == nil {
 			logged.logNew(t.log, all.problems)
 		}
-		delay = all.nextDelay(delay)
+		delay = all.nextDelay(delay, tookBefore)
+		tookBefore = all.took
 		if t.awaitNextPoll(ctx, delay, wanted) {
 			delay = treePollMin
 		}
@@ -113,13 +115,14 @@ func (t *treeFollower) followPools(ctx context.Context, pools []string) pollResu
 
 // nextDelay returns the delay before the peers are polled again, given the previous delay. The delay is shortest after
 // a poll that added replicas, and otherwise doubles up to treePollIdle. It is extended in proportion to the time that
-// the peers took to reply, so that slow listings are requested less often.
-func (r *pollResult) nextDelay(previous time.Duration) time.Duration {
+// the peers took to reply, so that slow listings are requested less often. tookBefore is that time in the previous poll.
+// Both must be long, because a single stall would otherwise leave new directories without a replica for minutes.
+func (r *pollResult) nextDelay(previous, tookBefore time.Duration) time.Duration {
 	delay := wait.Delay(previous, treePollIdle, 1)
 	if r.added > 0 {
 		delay = treePollMin
 	}
-	return max(delay, min(treePollFactor*r.took, treePollMax))
+	return max(delay, min(treePollFactor*min(r.took, tookBefore), treePollMax))
 }
 
 // problemKey identifies the subject of a problem: a directory, a peer's listing of a pool, or (without a path) the
