@@ -99,8 +99,8 @@ type AcquireRequested struct {
 	Elsewhere bool `json:"elsewhere,omitempty"`
 	// History identifies the directory that a slave follows (see [DirectoryTracked]). It is empty if unknown.
 	History string `json:"history,omitempty"`
-	// Above, in a promotion, is a tag that this site may have claimed in a copy that it has removed since. The next tag
-	// must be higher, although the promoted copy may never have seen it. After a rescue it is at least
+	// Above, in a promotion, is a tag that this site may have claimed in a copy that it has removed or resynced since.
+	// The next tag must be higher, although the promoted copy may never have seen it. After a rescue it is at least
 	// [DirectoryRescued.Above].
 	Above Tag `json:"above,omitempty"`
 	// Rescued is set for a primary's first opening after a rescue, which claims [TagLost]. Reset is copied from

@@ -260,21 +260,18 @@ func (v *view) placeElsewhere() events.Fact {
 }
 
 // acquire returns the request that makes the owner's node open the directory. The request also carries any promotion or
-// resync that is due. After a site rescue, which forms a new site from a surviving node, it tells a primary the tag
-// above which to claim.
+// resync that is due. In a promotion, and after a site rescue, which forms a new site from a surviving node, it tells a
+// primary the tag above which to claim.
 func (v *view) acquire() events.Fact {
 	f := v.owner.acquire()
 	if v.owner.Role == events.Master && v.isPromoting() {
 		f.Promote = events.TagPromoted
-		f.Above = v.forgottenTag()
+		// A resync may have replaced the copy by one that lacks this site's last tags. A tag that named a second history
+		// would mislead the gateways that have served the first.
+		f.Above = max(v.a.Tag, v.forgottenTag())
 		if v.d.Intent.Force {
 			f.Promote = events.TagForced
 			f.Replace = v.d.Intent.Replace
-		}
-		// After a rescue the site has claimed high tags. A resync may since have replaced the copy by one with lower tags, so
-		// the promotion must be told the highest tag that this site has used.
-		if v.d.Rescue.Above > 0 {
-			f.Above = max(f.Above, v.a.Tag)
 		}
 	}
 

@@ -156,6 +156,21 @@ func TestPromotionStaysAboveTheTagsOfARescue(t *testing.T) {
 	}
 }
 
+// A resync can discard a history in which this site was primary. Its tags must not name another history later.
+func TestPromotionStaysAboveTheTagsOfADiscardedHistory(t *testing.T) {
+	const claimed = 0x102001
+	s := held(t, created())
+	for id := range s.state.Directories {
+		v := newView(s.state, id, 0, "1")
+		v.a.Tag = claimed
+		v.a.Owned = false
+		v.d.Intent.Promoted = true
+		if f := v.acquire().(*events.AcquireRequested); f.Above != claimed {
+			t.Errorf("a promotion after tag %d: %+v", claimed, f)
+		}
+	}
+}
+
 func resync(number uint64, keep bool) events.Fact {
 	return &events.ResyncRequested{Directory: "d", Pool: "p", Number: number, KeepRefused: keep}
 }
