@@ -12,6 +12,7 @@
 //
 //	no entry ─► open    it has held for its alert's delay, and 30 s more, or a message goes out anyway
 //	open     ─► open    it has become critical, has a new [aspect], or is critical and has spread
+//	open     ─► open    it is back after a message that called it absent, and was less severe for that
 //	open     ─► ended   the site has checked it and not found it for a while, which grows each time that it returns
 //	ended    ─► open    as from no entry
 //	ended    ─► no entry, after 12 hours

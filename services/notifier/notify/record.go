@@ -69,6 +69,8 @@ type entry struct {
 
 	// Gone is since when an open cause is provably absent. So the wait for its end outlasts a restart.
 	Gone time.Time `json:"gone,omitzero"`
+	// Excused is set if a message has called the open cause absent, and was less severe for that. Its return is then news.
+	Excused bool `json:"excused,omitempty"`
 
 	Began   time.Time `json:"began"`
 	Ended   time.Time `json:"ended,omitzero"`
@@ -221,13 +223,17 @@ func (r record) withFindings(v *view) record {
 }
 
 // isNews reports whether the present problem f is worth a message to the receiver of the record r. It is if the
-// receiver has not been told about it, or if it has become worse: it has a new aspect (a further reason or a greater
-// extent), has become critical, or is critical and has spread to more directories.
+// receiver has not been told about it, if it is back after a message that excused it, or if it has become worse: it has
+// a new aspect (a further reason or a greater extent), has become critical, or is critical and has spread to more
+// directories.
 func (r record) isNews(f finding, v *view) bool {
 	if !r.isOpen(f.key) {
 		return true
 	}
 	told := r.Entries[r.index(f.key)]
+	if told.Excused {
+		return true
+	}
 	quiet := hasPassed(relapseInterval, r.Sent, v.at)
 	isNewAspect := func(a aspect) bool { return told.isNews(a, v.lasted[sign{f.key, a}], quiet) }
 	if slices.ContainsFunc(f.aspects, isNewAspect) {
@@ -305,6 +311,21 @@ func (r record) retained(now time.Time) (kept []entry) {
 		}
 	}
 	return kept
+}
+
+// withExcuses returns the record after a message about the view v. That message calls some open problems absent. If it
+// would have been more severe with such a problem, the receiver must hear of the problem's return. Otherwise a return
+// is no news, so that two problems that alternate do not flood the receiver.
+func (r record) withExcuses(v *view) record {
+	saysOK := len(v.findings) == 0
+	saysCritical := slices.ContainsFunc(v.findings, finding.critical)
+	r.Entries = slices.Clone(r.Entries)
+	for i, e := range r.Entries {
+		absent := e.isOpen() && v.absent[e.key] > 0
+		moreSevere := saysOK || (e.Critical > 0 && !saysCritical)
+		r.Entries[i].Excused = absent && moreSevere
+	}
+	return r
 }
 
 // delivered returns the record after the receiver has accepted its message.

@@ -146,7 +146,7 @@ func (s *sender) deliver(ctx context.Context, a overview.Assessment) error {
 		return err
 	}
 	s.log.Info("sent a message", "title", message.Title)
-	s.write(r.delivered(a.At))
+	s.write(r.withExcuses(&s.view).delivered(a.At))
 	return nil
 }
 

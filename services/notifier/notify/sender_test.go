@@ -170,6 +170,33 @@ func TestAFlappingCauseDoesNotFlood(t *testing.T) {
 	}
 }
 
+func TestACauseThatReturnsAfterAnAllClearIsNews(t *testing.T) {
+	f := newSite(t, "n1")
+	other := overview.Recorded(condition.PeerUnreachable, "site north", "is away", "")
+	f.pass(2*time.Minute, unheard())
+	f.pass(2 * time.Minute)
+	f.pass(2*time.Minute, unheard(), other) // the second end of unheard waits for 15 minutes
+	f.pass(2 * time.Minute)
+	f.expect("CRITICAL", "OK: ended", "CRITICAL", "OK: ended.*ABSENT.*Nothing needs attention")
+	f.restart("n1")
+	f.pass(3*time.Minute, unheard())
+	f.expect("CRITICAL: writes no longer reach")
+	f.pass(2 * time.Minute)
+	f.pass(3*time.Minute, unheard())
+	f.expect()
+}
+
+func TestCausesThatAlternateDoNotFlood(t *testing.T) {
+	f := newSite(t, "n1")
+	for range 60 {
+		f.pass(3*time.Minute, unheard())
+		f.pass(3*time.Minute, overview.Recorded(condition.PeerUnreachable, "site north", "is away", ""))
+	}
+	if len(f.arrived) > 6 {
+		t.Errorf("%d messages in 6 hours: %+v", len(f.arrived), f.arrived)
+	}
+}
+
 func TestACauseThatSpreadsIsToldAgainOnlyIfCritical(t *testing.T) {
 	for c, want := range map[condition.Name][]string{condition.BackupOverdue: {"WARNING"}, condition.WritesLost: {"vms/g0", "20 directories"}} {
 		f := newSite(t, "n1")
