@@ -26,6 +26,16 @@ func (h history) endOf(tag events.Tag) (events.Position, bool) {
 	return h.end, found
 }
 
+// endBelow returns the last position before the first claim above a tag. If the history has no such claim, or cannot
+// list the claims before it, endBelow returns the history's end.
+func (h history) endBelow(tag events.Tag) events.Position {
+	i := slices.IndexFunc(h.tags, func(t events.TagClaimed) bool { return t.Tag > tag })
+	if i <= 0 {
+		return h.end
+	}
+	return h.tags[i].Predecessor.Position
+}
+
 func (h history) has(p events.Position) bool {
 	end, found := h.endOf(p.Tag())
 	return found && p <= end
@@ -61,7 +71,8 @@ func (h history) stateForClient(seen events.Position) api.AttachState {
 }
 
 // rank returns a claim's tag, minus the [ForcedLead] tags that a forced promotion has skipped. Unlike tags, such ranks
-// can be compared between sites whose histories have diverged.
+// can be compared between sites whose histories have diverged: a promotion outranks those in its own history, and the
+// one that it overrules. Any other two can be in either order.
 func rank(claim events.TagClaimed) events.Tag {
 	skipped := claim.Tag - claim.Predecessor.Position.Tag()
 	if claim.Reason == events.TagForced && skipped > ForcedLead {
@@ -117,7 +128,9 @@ func (h history) common(s api.AttachState) (events.Position, error) {
 		return min(s.Seen, end), nil
 	}
 	if end, diverged := h.divergedFrom(s); diverged {
-		return end, nil
+		// The directory may have moved several times since it passed over the client's tag. What it wrote under higher tags
+		// is not shared with the client either.
+		return min(end, h.endBelow(s.Seen.Tag())), nil
 	}
 	return 0, fault.New(fault.SplitBrain, "the client has been at position %v, which the history here does not lead to", s.Seen)
 }

@@ -31,6 +31,9 @@ func TestWhatAClientHasInCommonWithAHistory(t *testing.T) {
 	tidiedEast := reset(east)
 	tidiedEast.tags[2].Reason = events.TagReset
 	first := history{"h", east.tags[:1], at(10, 7)}
+	// moved lacks east's second tag. It went on at west, moved in order, and was forced once more.
+	moved := history{"h", append(slices.Clip(west.tags),
+		claim(31, events.TagPromoted, west.end), claim(41, events.TagForced, at(31, 2))), at(41, 1)}
 	for name, c := range map[string]struct {
 		here   history
 		client api.AttachState
@@ -50,6 +53,7 @@ func TestWhatAClientHasInCommonWithAHistory(t *testing.T) {
 		"nor does the reset of a sound journal":                      {tidied, api.AttachState{History: "h", Reign: 10, Promotion: 10, Seen: at(20, 3)}, at(10, 5)},
 		"a forced promotion has missed a reset":                      {drill, with(reset(east)), at(10, 5)},
 		"or the reset of a sound journal":                            {drill, with(tidiedEast), at(10, 5)},
+		"later promotions do not hide a missed tag":                  {moved, with(east), at(10, 5)},
 		"a backup from before a reset is refused":                    {east, with(reset(east)), 0},
 		"also one of a site that was forced":                         {drill, with(reset(drill)), 0},
 		"another directory of the one name is refused":               {east, api.AttachState{History: "other", Reign: 10, Promotion: 10, Seen: at(10, 1)}, 0},
