@@ -129,6 +129,9 @@ func (od *openDirectory) claimTag(ctx context.Context, reason events.TagReason) 
 	// A tag in a lost tail of the log was still handed out, and must not be reused.
 	recorded, _ := od.Store.Markers().RecordedSafe()
 	last := max(od.Applier.Marks().Logged.Position.Tag(), recorded.Position.Tag(), od.res.above)
+	if reason == events.TagForced {
+		last = max(last, overruledRank(od.Store.Tag()))
+	}
 	// A forced promotion skips tags, because the lost primary may have claimed some that never arrived here. It skips
 	// none in the upper half of the numbers, which is reserved for ordinary claims.
 	if reason == events.TagForced && last < math.MaxUint32/2 {

@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/lineage"
+	"tidemark/services/journal/internal/attach"
 	"tidemark/services/journal/internal/writer"
 )
 
@@ -49,6 +50,15 @@ func startOf(tags []events.TagClaimed) (_ events.Position, found bool) {
 }
 
 func isPromotion(r events.TagReason) bool { return r == events.TagPromoted || r == events.TagForced }
+
+// overruledRank returns the rank of the promotion that has replaced this primary, or zero if none has. last is the
+// directory's last claim. A forced promotion here must outrank that one, or gateways would prefer the overruled site.
+func overruledRank(last *events.TagClaimed) events.Tag {
+	if last == nil || last.Note().Promotion < attach.ForcedLead {
+		return 0
+	}
+	return last.Note().Promotion - attach.ForcedLead
+}
 
 // replacement tracks whether another site has replaced a primary, and whether it still can. It outlasts the openings.
 type replacement struct {

@@ -499,8 +499,8 @@ func (v *view) checkPromotable() error {
 }
 
 // forgottenTag returns a tag that a promotion of this directory must exceed, so that it reuses no tag of a removed copy
-// of the same directory. An unnecessarily high tag is harmless. So the result covers every removed directory with the
-// same path, and also the floor, which is the highest tag of the removed directories that the state no longer lists.
+// of the same directory. In doubt the result is too high: it covers every removed directory with the same path, and
+// also the floor, which is the highest tag of the removed directories that the state no longer lists.
 func (v *view) forgottenTag() events.Tag {
 	tag := v.s.Floor.Tag
 	for id, d := range v.s.Forgotten {
