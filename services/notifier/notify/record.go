@@ -321,7 +321,7 @@ func (r record) withExcuses(v *view) record {
 	saysCritical := slices.ContainsFunc(v.findings, finding.critical)
 	r.Entries = slices.Clone(r.Entries)
 	for i, e := range r.Entries {
-		absent := e.isOpen() && v.absent[e.key] > 0
+		absent := e.isOpen() && (v.absent[e.key] > 0 || e.Excused) // an excuse outlasts a time without checks
 		moreSevere := saysOK || (e.Critical > 0 && !saysCritical)
 		r.Entries[i].Excused = absent && moreSevere
 	}
