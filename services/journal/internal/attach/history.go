@@ -81,17 +81,32 @@ func rank(claim events.TagClaimed) events.Tag {
 	return claim.Tag
 }
 
+// outranks reports whether the forced promotion h.tags[i] counts as later than the promotion of rank other.
+//
+// Its rank may be raised above that of its site's discarded promotions, or of the one that it overrules. That says
+// nothing about a promotion at a third site, which is compared with the rank that it would have had otherwise.
+func (h history) outranks(i int, other events.Tag) bool {
+	claim := h.tags[i]
+	if rank(claim) <= other {
+		return false
+	}
+	sameSite := other.Site() == claim.Tag.Site()
+	overrules := i > 0 && h.tags[i-1].Note().Promotion != 0 && h.tags[i-1].Note().Promotion.Site() == other.Site()
+	unraised, err := claim.Predecessor.Position.Tag().Next(claim.Tag.Site())
+	return sameSite || overrules || (err == nil && unraised > other)
+}
+
 // divergedFrom checks whether this history has legitimately continued without the last entries that a client has seen.
 // s is what the client has stored about the history. If so, end is the position after which this history went its own
 // way. Two kinds of claim that the client has not seen yet justify that: a forced promotion, and a claim that records a
 // loss of entries at the site that the client last used. A loss at another site does not, because it does not make that
 // site the successor of the client's primary.
 func (h history) divergedFrom(s api.AttachState) (end events.Position, diverged bool) {
-	for _, t := range slices.Backward(h.tags) {
+	for i, t := range slices.Backward(h.tags) {
 		lost := t.Reason == events.TagLost
 		lostElsewhere := lost && t.Tag.Site() != s.Reign.Site()
 		unseenLoss := lost && t.Tag > s.Reign
-		unseenPromotion := t.Reason == events.TagForced && rank(t) > s.Promotion
+		unseenPromotion := t.Reason == events.TagForced && h.outranks(i, s.Promotion)
 		switch {
 		case isRoutine(t), lostElsewhere: // look further back
 		case unseenLoss, unseenPromotion:

@@ -64,3 +64,34 @@ func TestWhatAClientHasInCommonWithAHistory(t *testing.T) {
 		}
 	}
 }
+
+// A site skips its own earlier tags, so a forced promotion can have a far higher rank than its history explains.
+func TestAHighRankDoesNotPassOverAnUnknownPromotion(t *testing.T) {
+	t.Parallel()
+	const east, west, north = 1, 2, 3
+	tag := func(generation, site events.Tag) events.Tag { return generation*(events.MaxSiteNumber+1) + site }
+	first := events.TagClaimed{Tag: tag(1, east), Reason: events.TagOpened}
+	shared := events.Mark{Position: events.At(first.Tag, 5)}
+	replaced := events.TagClaimed{Tag: tag(2, east), Reason: events.TagOpened, Predecessor: shared}
+	replaced.SetNote(events.ClaimNote{ReplacedBy: "west", Promotion: tag(515, west)})
+	forcedAgain := []events.TagClaimed{first, {Tag: tag(515, west), Reason: events.TagForced, Predecessor: shared}}
+	overruled := []events.TagClaimed{first, replaced,
+		{Tag: tag(516, east), Reason: events.TagForced, Predecessor: events.Mark{Position: events.At(replaced.Tag, 0)}}}
+
+	for name, c := range map[string]struct {
+		here            []events.TagClaimed
+		promotion, seen events.Tag
+		admitted        bool
+	}{
+		"the site's own discarded promotion":    {forcedAgain, tag(2, west), tag(258, west), true},
+		"a move that the site never learned of": {forcedAgain, tag(3, north), tag(3, north), false},
+		"the overruled promotion":               {overruled, tag(259, west), tag(515, west), true},
+		"a move beside the overruled promotion": {overruled, tag(4, north), tag(4, north), false},
+	} {
+		here := history{"h", c.here, events.At(c.here[len(c.here)-1].Tag, 9)}
+		_, err := here.common(api.AttachState{History: "h", Promotion: c.promotion, Reign: c.promotion, Seen: events.At(c.seen, 2)})
+		if (err == nil) != c.admitted {
+			t.Errorf("a client that has served %s: %v", name, err)
+		}
+	}
+}
