@@ -3,6 +3,7 @@ package journal
 import (
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -54,10 +55,15 @@ func isPromotion(r events.TagReason) bool { return r == events.TagPromoted || r 
 // overruledRank returns the rank of the promotion that has replaced this primary, or zero if none has. last is the
 // directory's last claim. A forced promotion here must outrank that one, or gateways would prefer the overruled site.
 func overruledRank(last *events.TagClaimed) events.Tag {
-	if last == nil || last.Note().Promotion < attach.ForcedLead {
+	if last == nil {
 		return 0
 	}
-	return last.Note().Promotion - attach.ForcedLead
+	// A peer has stated this tag, and must not be able to use up the upper half of the numbers with it.
+	promotion := last.Note().Promotion
+	if promotion < attach.ForcedLead || promotion >= math.MaxUint32/2 {
+		return 0
+	}
+	return promotion - attach.ForcedLead
 }
 
 // replacement tracks whether another site has replaced a primary, and whether it still can. It outlasts the openings.

@@ -1,11 +1,13 @@
 package journal
 
 import (
+	"math"
 	"testing"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/cluster/site"
+	"tidemark/services/journal/internal/attach"
 )
 
 func TestTakeOverIsNoSiteStart(t *testing.T) {
@@ -24,6 +26,16 @@ func TestTakeOverIsNoSiteStart(t *testing.T) {
 		last := &events.TagClaimed{Node: c.node, Incarnation: c.incarnation}
 		if got := isSiteStart(last, ready.Add(c.end), site.Node{Name: "n1", Incarnation: "new"}, ready, ready.Add(c.now)); got != c.want {
 			t.Errorf("%s: %v", name, got)
+		}
+	}
+}
+
+func TestAPeerCannotUseUpTheTagsOfAnOverrule(t *testing.T) {
+	for promotion, want := range map[events.Tag]events.Tag{attach.ForcedLead + 0x2002: 0x2002, math.MaxUint32 - 1: 0} {
+		var last events.TagClaimed
+		last.SetNote(events.ClaimNote{ReplacedBy: "west", Promotion: promotion})
+		if got := overruledRank(&last); got != want {
+			t.Errorf("after a promotion with tag %d: rank %d, want %d", promotion, got, want)
 		}
 	}
 }
