@@ -2,11 +2,14 @@
 # within qemu would take too long to boot one.
 APPARMOR_STAGES=(confined_hosts confined_set_up confined_drill confined_fail_over confined_protect local_program)
 
+# Debian's rules deny this to any guest's swtpm, with or without Tidemark. It shows only if the firmware gets far enough.
+DEBIANS_DENIAL='name="/etc/ssl/openssl\.cnf" .*comm="swtpm"'
+
 no_denials() {
 	local log
 	log=$(on west dmesg)
 	grep -q 'apparmor="STATUS"' <<<"$log" || fail "the kernel's log has nothing of AppArmor"
-	! grep 'apparmor="DENIED"' <<<"$log" || fail 'AppArmor has denied these'
+	! grep 'apparmor="DENIED"' <<<"$log" | grep -v "$DEBIANS_DENIAL" || fail 'AppArmor has denied these'
 }
 
 # runs_confined GUEST
