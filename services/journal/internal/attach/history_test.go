@@ -75,8 +75,8 @@ func TestAHighRankDoesNotPassOverAnUnknownPromotion(t *testing.T) {
 	replaced := events.TagClaimed{Tag: tag(2, east), Reason: events.TagOpened, Predecessor: shared}
 	replaced.SetNote(events.ClaimNote{ReplacedBy: "west", Promotion: tag(515, west)})
 	forcedAgain := []events.TagClaimed{first, {Tag: tag(515, west), Reason: events.TagForced, Predecessor: shared}}
-	overruled := []events.TagClaimed{first, replaced,
-		{Tag: tag(516, east), Reason: events.TagForced, Predecessor: events.Mark{Position: events.At(replaced.Tag, 0)}}}
+	overrule := events.TagClaimed{Tag: tag(516, east), Reason: events.TagForced, Predecessor: events.Mark{Position: events.At(replaced.Tag, 0)}}
+	overruled := []events.TagClaimed{first, replaced, overrule}
 
 	for name, c := range map[string]struct {
 		here            []events.TagClaimed
