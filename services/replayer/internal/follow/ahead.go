@@ -8,13 +8,15 @@ import (
 )
 
 // sourceAhead estimates how much a forced promotion of this replica would lose. The result is an upper bound if its
-// field Known is set. received is the end of the history that the promoted copy would have. claim is the copy's newest
-// claim, or nil. resyncDue means that the copy still has to be resynced.
+// field Known is set. site is the name of this site. received is the end of the history that the promoted copy would
+// have. claim is the copy's newest claim, or nil. resyncDue means that the copy still has to be resynced.
 //
 // Normally the loss is the difference between received and the primary's last head, its report of where its journal
 // ends. That difference is a bound only if the head continues the copy's history. So a split brain, a replaced primary
 // and a pending resync are special cases.
-func sourceAhead(primary *primaryState, b *blockage, received events.Mark, claim *events.TagClaimed, resyncDue bool) api.Ahead {
+func sourceAhead(site string, primary *primaryState, b *blockage, received events.Mark, claim *events.TagClaimed, resyncDue bool) api.Ahead {
+	// If the successor was this site, a resync has discarded its writes. Only the primary can have more, by an overrule.
+	replacedByOther := claim != nil && claim.Note().ReplacedBy != "" && claim.Note().ReplacedBy != site
 	switch {
 	case b.split != nil: // a split brain: all that the other site has written since the split would be lost
 		seen := stampOf(b.splitAt)
@@ -24,7 +26,7 @@ func sourceAhead(primary *primaryState, b *blockage, received events.Mark, claim
 			ahead.Seconds = seen.Sub(divergedAt(b.split, seen)).Seconds()
 		}
 		return ahead
-	case claim != nil && claim.Note().ReplacedBy != "":
+	case replacedByOther:
 		return api.Ahead{Site: claim.Note().ReplacedBy, ReplacedAt: claim.Note().PromotedAt}
 	case primary.head == nil:
 		return api.Ahead{}
@@ -52,7 +54,9 @@ func sourceAhead(primary *primaryState, b *blockage, received events.Mark, claim
 	// If a successor has replaced the primary, this copy has heard of none of the successor's writes. So the loss reaches
 	// back at least to the successor's promotion.
 	if successor := primary.successor(claim); successor != nil && !successor.Recreated {
-		ahead.Site = successor.Site
+		if successor.Site != site {
+			ahead.Site = successor.Site
+		}
 		ahead.LastSeen = min(ahead.LastSeen, successor.At)
 		ahead.Synchronous = false
 		ahead.Measured = false

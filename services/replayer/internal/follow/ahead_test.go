@@ -11,7 +11,7 @@ import (
 func TestHeadOfAResyncBoundsNoLoss(t *testing.T) {
 	h := &primaryState{head: &events.HeadAdvanced{Logged: events.Mark{Position: events.At(9, 5)}}}
 	for tag, known := range map[events.Tag]bool{9: true, 2: false} {
-		if a := sourceAhead(h, &blockage{}, events.Mark{Position: events.At(tag, 1)}, nil, true); a.Known != known {
+		if a := sourceAhead("north", h, &blockage{}, events.Mark{Position: events.At(tag, 1)}, nil, true); a.Known != known {
 			t.Errorf("the old copy ends in tag %d: %+v", tag, a)
 		}
 	}
@@ -24,7 +24,7 @@ func TestSuccessorAddsToTheLossOfALaggingCopy(t *testing.T) {
 		head:   &events.HeadAdvanced{Logged: events.Mark{Position: events.At(1, 5), Time: events.InstantOf(now)}, Confirmed: 1},
 		headAt: now, found: &events.Successor{Site: "west", At: promoted},
 	}
-	a := sourceAhead(h, &blockage{}, events.Mark{Position: events.At(1, 1), Time: events.InstantOf(now.Add(-time.Hour))}, nil, false)
+	a := sourceAhead("north", h, &blockage{}, events.Mark{Position: events.At(1, 1), Time: events.InstantOf(now.Add(-time.Hour))}, nil, false)
 	if a.Seconds != 3600 || a.LastSeen != promoted || a.Synchronous {
 		t.Errorf("%+v", a)
 	}
@@ -33,7 +33,7 @@ func TestSuccessorAddsToTheLossOfALaggingCopy(t *testing.T) {
 func TestCopyWithoutTheConfirmedFlushesIsNotSynchronous(t *testing.T) {
 	h := &primaryState{head: &events.HeadAdvanced{Confirmed: events.At(1, 5)}}
 	for entry, want := range map[uint32]bool{4: false, 5: true} {
-		if a := sourceAhead(h, &blockage{}, events.Mark{Position: events.At(1, entry)}, nil, false); a.Synchronous != want {
+		if a := sourceAhead("north", h, &blockage{}, events.Mark{Position: events.At(1, entry)}, nil, false); a.Synchronous != want {
 			t.Errorf("the copy ends at entry %d: %+v", entry, a)
 		}
 	}
@@ -45,12 +45,12 @@ func TestPrimaryWhoseClockIsSetBackShortensNoLoss(t *testing.T) {
 	logged := events.Mark{Position: events.At(1, 9), Time: events.InstantOf(now.Add(-time.Hour))}
 	h.record(&events.HeadAdvanced{Logged: received, At: received.Time}, now, received.Position, false)
 	h.record(&events.HeadAdvanced{Logged: logged, At: logged.Time}, now.Add(time.Minute), received.Position, false)
-	if a := sourceAhead(h, &blockage{}, received, nil, false); !a.Known || a.Seconds != 60 {
+	if a := sourceAhead("north", h, &blockage{}, received, nil, false); !a.Known || a.Seconds != 60 {
 		t.Errorf("%+v", a)
 	}
 	h = &primaryState{}
 	h.restore(&events.HeadHeard{Head: logged, At: received.Time}, now)
-	if a := sourceAhead(h, &blockage{}, received, nil, false); a.Known {
+	if a := sourceAhead("north", h, &blockage{}, received, nil, false); a.Known {
 		t.Errorf("after a restart: %+v", a)
 	}
 }
@@ -62,7 +62,7 @@ func TestReplicasThatTurnToEachOtherKeepTheirLastContact(t *testing.T) {
 	for _, margin := range []time.Duration{0, time.Millisecond, time.Minute} {
 		stale := &events.Origin{Logged: mark, At: at, Margin: margin}
 		h.record(&events.HeadAdvanced{Origin: stale}, contact.Add(3*time.Second), mark.Position, false)
-		if a := sourceAhead(h, &blockage{}, mark, nil, false); a.LastSeen != at {
+		if a := sourceAhead("north", h, &blockage{}, mark, nil, false); a.LastSeen != at {
 			t.Errorf("with a margin of %s, the contact moves by %s", margin, a.LastSeen.Sub(at))
 		}
 	}
@@ -73,7 +73,7 @@ func TestMissingEntriesAgeWhileThePrimaryIsIdle(t *testing.T) {
 	written := events.InstantOf(now.Add(-time.Minute))
 	received := events.Mark{Position: events.At(1, 1), Time: written}
 	h.record(&events.HeadAdvanced{Logged: events.Mark{Position: events.At(1, 2), Time: written}, At: events.InstantOf(now)}, now, received.Position, false)
-	if a := sourceAhead(h, &blockage{}, received, nil, false); a.Idle != 60 {
+	if a := sourceAhead("north", h, &blockage{}, received, nil, false); a.Idle != 60 {
 		t.Errorf("%+v", a)
 	}
 }
@@ -91,7 +91,7 @@ func TestRelayDoesNotMakeAnOldContactNew(t *testing.T) {
 		for _, origin := range origins {
 			h.record(&events.HeadAdvanced{Origin: &origin}, now, mark.Position, false)
 		}
-		if a := sourceAhead(h, &blockage{}, mark, nil, false); !a.Known || a.LastSeen > contact || contact.Sub(a.LastSeen) > host.RelayDelayMax {
+		if a := sourceAhead("north", h, &blockage{}, mark, nil, false); !a.Known || a.LastSeen > contact || contact.Sub(a.LastSeen) > host.RelayDelayMax {
 			t.Errorf("%s: %+v", name, a)
 		}
 	}

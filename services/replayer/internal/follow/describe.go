@@ -135,7 +135,7 @@ func (st *Status) describe() api.Status {
 		s.Lag.Capped = st.journalFeed.CapHoldsBack(s.Lag.Bytes - s.Arrived)
 		s.Lag.LinkFull = st.journalFeed.LinkHoldsBack(s.Lag.Bytes - s.Arrived)
 	}
-	ahead := sourceAhead(&primary, &st.blockage, own.promotable(full != nil), tag, resyncDue)
+	ahead := sourceAhead(st.dir.Service.Node.Site.Name, &primary, &st.blockage, own.promotable(full != nil), tag, resyncDue)
 	s.Ahead = &ahead
 	s.Successor = primary.successor(tag)
 	if s.Primary == "" {
