@@ -229,9 +229,13 @@ func TestConditionOfAHistoryWithoutSpace(t *testing.T) {
 	s := harness.StartSite(t, "east")
 	o := observe(t, s)
 	s.CreateImage("vms/a/disk", "4MiB")
-	s.Must("history", "set", "vms/a", "--keep", "1d", "--keep-bytes", "16MiB")
-	harness.Await(t, harness.WaitTimeout, "the history is nearly full", func() error {
+	// The history must end just below its limit. Beyond that it would lose its oldest part, which can end the condition.
+	s.Must("history", "set", "vms/a", "--keep", "1d", "--keep-bytes", "1GiB")
+	for range 6 {
 		s.Put("vms/a/disk", 0, harness.Incompressible(2<<20))
+	}
+	s.Must("history", "set", "vms/a", "--keep-bytes", "16MiB")
+	harness.Await(t, harness.WaitTimeout, "the history is nearly full", func() error {
 		return harness.Unless(len(s.Lifecycle("history_nearly_full")) > 0, "no alarm yet")
 	})
 	o.expect(condition.HistoryNearlyFull, "vms/a")
