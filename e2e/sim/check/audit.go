@@ -193,7 +193,9 @@ func (c *Checker) auditBackupAge(st status, row overview.Row, im *image) {
 		if err != nil || mayBeOfAnotherHistory { // auditBackups reports one that cannot be read
 			return
 		}
-		if age := st.ageOf(im, content); age > seconds(stated)+silenceTolerance {
+		age := st.ageOf(im, content)
+		hidden := hiddenBySlowClock(st.site, im.directory, st.asked.Add(-age))
+		if age > seconds(stated)+hidden+silenceTolerance {
 			c.fail(staleBackup, "%s says OK and that backup %s is %.0fs old, but it lacks the writes to %s of %s",
 				st.site.Name, id, stated, im.name, age)
 		}
@@ -209,6 +211,20 @@ func (c *Checker) auditBackupAge(st status, row overview.Row, im *image) {
 			demand(b.Continuous.ID, age)
 		}
 	}
+}
+
+// hiddenBySlowClock returns how much of a backup's age a site cannot know. A node that has opened the directory since the
+// backup was made has only its wall clock for that age, and cannot tell that the clock is behind.
+func hiddenBySlowClock(s *world.Site, d *directory, made time.Time) (hidden time.Duration) {
+	isUnsteady := func(node *world.Host) bool { return !node.SteadySince(made) }
+	reopened := d.moved.After(made) || slices.ContainsFunc(s.Nodes, isUnsteady)
+	if !reopened {
+		return 0
+	}
+	for _, node := range s.Nodes {
+		hidden = max(hidden, -node.ClockOffset())
+	}
+	return hidden
 }
 
 // wasEmpty reports whether a directory may have been without images since a time. There is then nothing to back up, and

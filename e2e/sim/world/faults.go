@@ -195,6 +195,7 @@ func (w *World) SetClock(h *Host, offset time.Duration) error {
 		return err
 	}
 	h.machine.Clock.Move(offset)
+	h.clockOffset = offset
 	w.faults.clocksMoved = true
 	wrong := &WrongClock{From: w.Now(), Offset: offset}
 	if h.serviceArgs != nil && !h.IsGateway() {
@@ -202,6 +203,7 @@ func (w *World) SetClock(h *Host, offset time.Duration) error {
 	}
 	w.begin("clock "+h.Name, func() error {
 		h.machine.Clock.Move(-offset)
+		h.clockOffset = 0
 		wrong.To = w.Now()
 		return nil
 	})

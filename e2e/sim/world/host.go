@@ -44,12 +44,19 @@ type Host struct {
 	frozen      bool
 	steadySince time.Time      // the service has run since then, and its disk has not changed
 	badLinks    map[*Host]bool // cut or slow
+	clockOffset time.Duration
 }
 
 func (h *Host) data() string { return filepath.Join(h.Disk.Folder, "data") }
 
 // Up reports whether the host's service runs, and is not frozen.
 func (h *Host) Up() bool { return h.service != nil && !h.service.Ended() && !h.frozen }
+
+// SteadySince reports whether the host's service has run since a time, without a restart, a freeze or a fault of its disk.
+func (h *Host) SteadySince(t time.Time) bool { return h.Up() && !h.steadySince.After(t) }
+
+// ClockOffset returns by how much the host's wall clock is ahead of the true time.
+func (h *Host) ClockOffset() time.Duration { return h.clockOffset }
 
 // Flag returns the value of a flag of the host's service, or "".
 func (h *Host) Flag(name string) string {
