@@ -18,6 +18,7 @@ const (
 	exitUsage   = 2
 	exitExists  = 4
 	exitRefused = 5
+	exitTimeout = 6
 )
 
 // command is a command line that the operator has typed.
@@ -139,6 +140,10 @@ func (c *Checker) expectDryRun(cmd *command) func() {
 			return
 		}
 		if slices.ContainsFunc(c.world.Hosts, func(h *world.Host) bool { return h.Disk.Syncs.Fail }) { // only a write shows that
+			return
+		}
+		// No plan can tell whether guests will write faster than a limit, so it only names the limit.
+		if cmd.Code == exitTimeout && strings.Contains(dry.Stdout.String(), "--bandwidth` raises") {
 			return
 		}
 		if strings.Replace(dry.String(), " --dry-run", "", 1) == cmd.String() {

@@ -514,6 +514,8 @@ func (g Goal) decideReplica(p *pair) decision {
 			try(hints.Here("failover", p.target(), "--force"))
 	case p.replacerOfSource() != "" && needsSource:
 		return g.decideReplacedSource(p)
+	case copying && s.Error == "" && here.Limit > 0: // guests may write faster than that, and the copying then never ends
+		return because(Wait, "it is being copied under its limit, which `mirror set --bandwidth` raises")
 	case copying && (s.Error == "" || s.Place > 0):
 		return because(Wait, "%s", cmp.Or(s.Error, "it is being copied"))
 	case copying, s.Unpromotable:
@@ -599,7 +601,10 @@ func (g Goal) decideSwitch(p *pair) decision {
 		seconds = s.Ahead.Seconds
 	}
 	late := missing > 0 && seconds > lagSecondsMax
-	switch { // over a capped or full link, even a lag far below lagBytesMax takes long to fetch
+	limited := s.Hindrance != nil && s.Hindrance.Kind == api.HindranceLimited
+	switch { // under a limit, or over a capped or full link, even a lag far below lagBytesMax takes long to fetch
+	case late && limited:
+		return because(Wait, "its replica lags under its limit, which `mirror set --bandwidth` raises")
 	case late && s.Lag.Capped:
 		return because(Wait, "its replica lags under the peer's cap, which `mirror peer set --bandwidth` raises")
 	case late && s.Lag.LinkFull:
