@@ -143,7 +143,9 @@ func (c *Checker) expectDryRun(cmd *command) func() {
 			return
 		}
 		// No plan can tell whether guests will write faster than a limit, so it only names the limit.
-		if cmd.Code == exitTimeout && strings.Contains(dry.Stdout.String(), "--bandwidth` raises") {
+		const limit = "`mirror set --bandwidth` limits it"
+		bothNameLimit := strings.Contains(dry.Stdout.String(), limit) && strings.Contains(cmd.Stderr.String(), limit)
+		if cmd.Code == exitTimeout && bothNameLimit {
 			return
 		}
 		if strings.Replace(dry.String(), " --dry-run", "", 1) == cmd.String() {

@@ -514,10 +514,8 @@ func (g Goal) decideReplica(p *pair) decision {
 			try(hints.Here("failover", p.target(), "--force"))
 	case p.replacerOfSource() != "" && needsSource:
 		return g.decideReplacedSource(p)
-	case copying && s.Error == "" && here.Limit > 0: // guests may write faster than that, and the copying then never ends
-		return because(Wait, "it is being copied under its limit, which `mirror set --bandwidth` raises")
 	case copying && (s.Error == "" || s.Place > 0):
-		return because(Wait, "%s", cmp.Or(s.Error, "it is being copied"))
+		return because(Wait, "%s", cmp.Or(s.Error, "it is being copied"+here.limitNote()))
 	case copying, s.Unpromotable:
 		return stall("%s", cmp.Or(s.Error, "it is being copied"))
 	case s.Split != nil:
@@ -584,6 +582,8 @@ func (g Goal) decideSwitch(p *pair) decision {
 		return because(Unknown, "its copy at site %s is not ready: %s", p.peer.Site, there.problem())
 	case p.here.noJournalService:
 		return because(Blocked, "its replica is at node %s, which runs no journal service; start one there", p.here.Node).as(fault.NotReady)
+	case s.State == overview.Stalled && s.Lag.Entries > 0: // under a low limit, one message can take that long
+		return stall("its replica does not follow: %s%s", p.here.problem(), p.here.limitNote())
 	case s.State != stateReplaying:
 		return stall("its replica does not follow: %s", p.here.problem())
 	case s.Primary == "" || s.Ahead == nil || !s.Ahead.Known:
@@ -603,8 +603,8 @@ func (g Goal) decideSwitch(p *pair) decision {
 	late := missing > 0 && seconds > lagSecondsMax
 	limited := s.Hindrance != nil && s.Hindrance.Kind == api.HindranceLimited
 	switch { // under a limit, or over a capped or full link, even a lag far below lagBytesMax takes long to fetch
-	case late && limited:
-		return because(Wait, "its replica lags under its limit, which `mirror set --bandwidth` raises")
+	case late && limited && missing > s.Hindrance.Bandwidth: // more than the limit lets through in a second
+		return because(Wait, "its replica lags%s", p.here.limitNote())
 	case late && s.Lag.Capped:
 		return because(Wait, "its replica lags under the peer's cap, which `mirror peer set --bandwidth` raises")
 	case late && s.Lag.LinkFull:

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/guest/record"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -79,6 +80,15 @@ func (s *side) gateways() []api.ClientSummary {
 // problem says why a copy is not as it should be.
 func (s *side) problem() string {
 	return cmp.Or(s.status.Error, s.Error, s.Reason, "it is "+cmp.Or(s.status.State, "being opened"))
+}
+
+// limitNote returns the words that add a replica's bandwidth limit to the reason for a wait, or "" if it has none. Such a
+// wait never ends if guests write faster than the limit.
+func (s *side) limitNote() string {
+	if s.Limit == 0 {
+		return ""
+	}
+	return "; `mirror set --bandwidth` limits it to " + quantity.Size(s.Limit) + "/s"
 }
 
 // pair is a directory at this site, and at the peer that matters for it: its primary, if there is one.
