@@ -193,9 +193,8 @@ func (c *Checker) auditBackupAge(st status, row overview.Row, im *image) {
 		if err != nil || mayBeOfAnotherHistory { // auditBackups reports one that cannot be read
 			return
 		}
-		age := st.ageOf(im, content)
-		hidden := hiddenBySlowClock(st.site, im.directory, st.asked.Add(-age))
-		if age > seconds(stated)+hidden+silenceTolerance {
+		hidden := st.hiddenBySlowClock(row.Node, im.directory, seconds(stated))
+		if age := st.ageOf(im, content); age > seconds(stated)+hidden+silenceTolerance {
 			c.fail(staleBackup, "%s says OK and that backup %s is %.0fs old, but it lacks the writes to %s of %s",
 				st.site.Name, id, stated, im.name, age)
 		}
@@ -213,18 +212,19 @@ func (c *Checker) auditBackupAge(st status, row overview.Row, im *image) {
 	}
 }
 
-// hiddenBySlowClock returns how much of a backup's age a site cannot know. A node that has opened the directory since the
-// backup was made has only its wall clock for that age, and cannot tell that the clock is behind.
-func hiddenBySlowClock(s *world.Site, d *directory, made time.Time) (hidden time.Duration) {
-	isUnsteady := func(node *world.Host) bool { return !node.SteadySince(made) }
-	reopened := d.moved.After(made) || slices.ContainsFunc(s.Nodes, isUnsteady)
-	if !reopened {
+// hiddenBySlowClock returns by how much a backup may be older than a node has stated. If the node has opened the directory
+// since the backup was made, it has only its wall clock for that age, and cannot tell that the clock is behind.
+func (st status) hiddenBySlowClock(name string, d *directory, stated time.Duration) time.Duration {
+	node, found := lists.Find(st.site.Nodes, func(h *world.Host) bool { return h.Name == name })
+	if !found || node.ClockOffset() >= 0 {
 		return 0
 	}
-	for _, node := range s.Nodes {
-		hidden = max(hidden, -node.ClockOffset())
+	behind := -node.ClockOffset()
+	made := st.asked.Add(-stated - behind)
+	if node.Started().After(made) || d.moved.After(made) {
+		return behind
 	}
-	return hidden
+	return 0
 }
 
 // wasEmpty reports whether a directory may have been without images since a time. There is then nothing to back up, and

@@ -45,6 +45,7 @@ type Host struct {
 	steadySince time.Time      // the service has run since then, and its disk has not changed
 	badLinks    map[*Host]bool // cut or slow
 	clockOffset time.Duration
+	started     time.Time
 }
 
 func (h *Host) data() string { return filepath.Join(h.Disk.Folder, "data") }
@@ -52,8 +53,8 @@ func (h *Host) data() string { return filepath.Join(h.Disk.Folder, "data") }
 // Up reports whether the host's service runs, and is not frozen.
 func (h *Host) Up() bool { return h.service != nil && !h.service.Ended() && !h.frozen }
 
-// SteadySince reports whether the host's service has run since a time, without a restart, a freeze or a fault of its disk.
-func (h *Host) SteadySince(t time.Time) bool { return h.Up() && !h.steadySince.After(t) }
+// Started returns when the host's service was last started.
+func (h *Host) Started() time.Time { return h.started }
 
 // ClockOffset returns by how much the host's wall clock is ahead of the true time.
 func (h *Host) ClockOffset() time.Duration { return h.clockOffset }
@@ -85,6 +86,7 @@ func (w *World) start(h *Host) {
 	}
 	p := h.spawn(h.serviceArgs, "", serviceLog{w.Timeline, h.Name})
 	h.service, h.frozen, h.steadySince = p, false, w.Now()
+	h.started = w.Now()
 	go func() {
 		<-p.ended
 		w.Logf(h.Name, "exit code %d", p.Code)
