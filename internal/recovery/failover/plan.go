@@ -79,6 +79,7 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 		steps.Add(name, t.intention(m.Discard))
 		dangers.Add(name, t.danger(m.Discard))
 		m.noteSettings(t)
+		m.noteSilentSuccessor(t)
 	}
 	if m.Force && m.view.silent != "" {
 		m.notes.Add("", "--force moves only what this site has heard of: a directory that it never mirrored is missing")
@@ -347,4 +348,15 @@ func (t *task) cause() (fault.Code, string) {
 		return fault.Busy, "site " + t.peer.Site + " is still its primary"
 	}
 	return cmp.Or(t.code, fault.Busy), cmp.Or(t.why, "the move has ended before its turn")
+}
+
+// noteSilentSuccessor warns if a forced move finds a directory primary here, in a split brain with a site that was
+// promoted over this one and does not answer. The move changes nothing then, and gateways keep to that site's history.
+func (m *Move) noteSilentSuccessor(t *task) {
+	staysPrimary := m.Force && t.step == Done && t.here.takesWrites()
+	if !staysPrimary || t.silent == "" || t.there.primary() || !promotedOver(t.pair) {
+		return
+	}
+	m.notes.Add(t.name.String(), "site "+t.here.status.Sides().Peer+" was promoted over this site, which lacks its writes; "+
+		"guests will not come up at a gateway that has served that site, until it is back or you run `tidemark gateway forget`")
 }
