@@ -213,16 +213,16 @@ func (c *Checker) auditBackupAge(st status, row overview.Row, im *image) {
 }
 
 // hiddenBySlowClock returns by how much a backup may be older than a node has stated. If the node has opened the directory
-// since the backup was made, it has only its wall clock for that age, and cannot tell that the clock is behind.
+// since the backup was made, it has only its wall clock for that age, and cannot tell that the clock is slow.
 func (st status) hiddenBySlowClock(name string, d *directory, stated time.Duration) time.Duration {
 	node, found := lists.Find(st.site.Nodes, func(h *world.Host) bool { return h.Name == name })
 	if !found || node.ClockOffset() >= 0 {
 		return 0
 	}
-	behind := -node.ClockOffset()
-	made := st.asked.Add(-stated - behind)
+	slowBy := -node.ClockOffset()
+	made := st.asked.Add(-stated - slowBy)
 	if node.Started().After(made) || d.moved.After(made) {
-		return behind
+		return slowBy
 	}
 	return 0
 }

@@ -95,10 +95,18 @@ func (m *Move) lostPeer(t *task) *peer {
 		candidates = append(candidates, t.lost.Site)
 	}
 	for _, site := range append(candidates, t.peer.Site) {
-		i := slices.IndexFunc(m.peers, func(p *peer) bool { return p.Site == site })
-		if i >= 0 && (m.theirs[i].err != nil || isUnreachable(m.available, site)) {
-			return m.peers[i]
+		if p := m.silentPeer(site); p != nil {
+			return p
 		}
+	}
+	return nil
+}
+
+// silentPeer returns the peer of a name if it does not answer the operator or this site, and otherwise nil.
+func (m *Move) silentPeer(site string) *peer {
+	i := slices.IndexFunc(m.peers, func(p *peer) bool { return p.Site == site })
+	if i >= 0 && (m.theirs[i].err != nil || isUnreachable(m.available, site)) {
+		return m.peers[i]
 	}
 	return nil
 }

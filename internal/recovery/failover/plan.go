@@ -354,9 +354,12 @@ func (t *task) cause() (fault.Code, string) {
 // promoted over this one and does not answer. The move changes nothing then, and gateways keep to that site's history.
 func (m *Move) noteSilentSuccessor(t *task) {
 	staysPrimary := m.Force && t.step == Done && t.here.takesWrites()
-	if !staysPrimary || t.silent == "" || t.there.primary() || !promotedOver(t.pair) {
+	if !staysPrimary || t.there.primary() || !promotedOver(t.pair) {
 		return
 	}
-	m.notes.Add(t.name.String(), "site "+t.here.status.Sides().Peer+" was promoted over this site, which lacks its writes; "+
-		"guests will not come up at a gateway that has served that site, until it is back or you run `tidemark gateway forget`")
+	if p := m.silentPeer(t.here.status.Sides().Peer); p != nil {
+		m.notes.Add(t.name.String(), "site "+p.Site+" was promoted over this site, which lacks its writes; "+
+			"guests will not come up at a gateway that has served that site; "+
+			"start that site, or, only if it is lost for good, see `tidemark help gateway forget`")
+	}
 }

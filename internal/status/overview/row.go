@@ -253,7 +253,7 @@ func (row Row) stateWarning() (Warning, bool) {
 		return row.warning(condition.ReplicaStalled, do, "resync: %s", row.Error), true
 	case row.State == Resync:
 		return row.warning(condition.CopySyncing, hints.Do(goesOn), "resync: %s", ProgressText(row.Progress)), true
-	case row.Successor != nil && row.Ended == nil: // an ended replica follows nobody
+	case row.Successor != nil && row.Ended == nil: // an ended replica follows no site
 		return row.successorWarning(), true
 	case row.Error != "":
 		do := row.errorHintOr(hints.Do("remove the cause that it names"))
