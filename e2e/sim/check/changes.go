@@ -150,7 +150,7 @@ func (c *Checker) demandChanged(cmd *command, ch change) {
 	if nodeIsDown && !c.world.UnchangedSince(cmd.began) {
 		return
 	}
-	content, err := readAt(cmd.site, ch.name)
+	content, err := readNearOwner(cmd.site, ch.name)
 	if err == nil {
 		c.demandMoment(ch.image, content, moment{{From: now.Add(1)}}, notDone, "after "+cmd.String()+", "+ch.name)
 	} else if c.undisturbed(cmd) && !slices.Contains(ch.contents, model.Absent()) {

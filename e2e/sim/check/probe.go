@@ -121,6 +121,16 @@ func readAt(s *world.Site, export string) (content model.Content, err error) {
 	return content, err
 }
 
+// readNearOwner is readAt, but reads at the one node that links the others if two nodes are cut off from each other. Either
+// of those may serve old data, because it does not reach the owner.
+func readNearOwner(s *world.Site, export string) (model.Content, error) {
+	linking := slices.DeleteFunc(s.RunningNodes(), func(node *world.Host) bool { return !s.ReachesAll(node) })
+	if len(linking) == 1 {
+		return read(linking[0], world.NBD, export)
+	}
+	return readAt(s, export)
+}
+
 func read(h *world.Host, address, export string) (model.Content, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 	defer cancel()

@@ -189,6 +189,11 @@ func (s *Site) Isolates(node *Host) bool {
 	return !slices.ContainsFunc(s.Nodes, func(other *Host) bool { return other != node && !node.badLinks[other] })
 }
 
+// ReachesAll reports whether a node has a good link to every other node of the site.
+func (s *Site) ReachesAll(node *Host) bool {
+	return !slices.ContainsFunc(s.Nodes, func(other *Host) bool { return node.badLinks[other] })
+}
+
 // SetClock steps a host's wall clock to the true time plus an offset.
 func (w *World) SetClock(h *Host, offset time.Duration) error {
 	if err := w.end("clock " + h.Name); err != nil || offset == 0 {
