@@ -193,7 +193,7 @@ func (c *Checker) auditBackupAge(st status, row overview.Row, im *image) {
 		if err != nil || mayBeOfAnotherHistory { // auditBackups reports one that cannot be read
 			return
 		}
-		hidden := st.hiddenBySlowClock(row.Node, im.directory, seconds(stated))
+		hidden := c.hiddenBySlowClock(st, row.Node, im.directory, seconds(stated))
 		if age := st.ageOf(im, content); age > seconds(stated)+hidden+silenceTolerance {
 			c.fail(staleBackup, "%s says OK and that backup %s is %.0fs old, but it lacks the writes to %s of %s",
 				st.site.Name, id, stated, im.name, age)
@@ -214,13 +214,16 @@ func (c *Checker) auditBackupAge(st status, row overview.Row, im *image) {
 
 // hiddenBySlowClock returns by how much a backup may be older than a node has stated. If the node has opened the directory
 // since the backup was made, it has only its wall clock for that age, and cannot tell that the clock is slow.
-func (st status) hiddenBySlowClock(name string, d *directory, stated time.Duration) time.Duration {
+func (c *Checker) hiddenBySlowClock(st status, name string, d *directory, stated time.Duration) time.Duration {
 	node, found := lists.Find(st.site.Nodes, func(h *world.Host) bool { return h.Name == name })
 	if !found || node.ClockOffset() >= 0 {
 		return 0
 	}
 	slowBy := -node.ClockOffset()
 	made := st.asked.Add(-stated - slowBy)
+	if made.Before(c.world.Began()) { // no backup is that old, so the age does not rest on this clock
+		return 0
+	}
 	if node.Started().After(made) || d.moved.After(made) {
 		return slowBy
 	}

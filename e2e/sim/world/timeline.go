@@ -21,6 +21,9 @@ type Timeline struct {
 // Now returns the true time, whichever process calls it.
 func (t *Timeline) Now() time.Time { return t.began.Round(0).Add(time.Since(t.began) + t.skipped) }
 
+// Began returns the true time at which the scenario began.
+func (t *Timeline) Began() time.Time { return t.began.Round(0) }
+
 // Logf adds lines to the timeline.
 func (t *Timeline) Logf(source, format string, args ...any) {
 	for line := range strings.Lines(fmt.Sprintf(format, args...)) {
