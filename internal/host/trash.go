@@ -210,7 +210,7 @@ func (t *Trash) Run(ctx context.Context) {
 			t.Log.Warn("trash maintenance failed", "error", err)
 		}
 		idle := err == nil && len(t.all()) == 0
-		if !poller.NextOr(ctx, trashCheckInterval, idle, changed) {
+		if !poller.NextOr(ctx, trashCheckInterval, idle, changed, nil) {
 			return
 		}
 	}

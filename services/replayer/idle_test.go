@@ -15,7 +15,7 @@ import (
 // include the NATS server's part. The test is not parallel, because they are those of the whole process.
 func TestIdleDirectoriesAreCheap(t *testing.T) {
 	tier.Medium(t)
-	const directories = 12
+	const directories = 24
 	east, west := newPair(t)
 	for _, side := range []struct {
 		role          events.Role
@@ -58,7 +58,10 @@ func TestIdleDirectoriesAreCheap(t *testing.T) {
 		defer func() { t.Log(last) }()
 		sitetest.Eventually(t, "each idle directory is within its bounds", func() bool {
 			goroutines, heap, subscriptions := measure()
-			goroutines, heap, subscriptions = (goroutines-goroutines0)/directories, (heap-heap0)/directories, (subscriptions-subscriptions0)/directories
+			// Rounding down would hide one more goroutine in each directory if the baseline has a short-lived one.
+			goroutines = (goroutines - goroutines0 + directories/2) / directories
+			heap = (heap - heap0) / directories
+			subscriptions = (subscriptions - subscriptions0) / directories
 			last = fmt.Sprintf("%s: %d goroutines, %d KiB of live heap, %d subscriptions", side.role, goroutines, heap, subscriptions)
 			return goroutines <= side.goroutines && heap <= side.heapKiB && subscriptions <= side.subscriptions
 		})

@@ -72,23 +72,25 @@ func (s *Signal) Poller() *Poller { return &Poller{s, s.Watch()} }
 // rounded up as by [Until]. If settled is true, it also waits until the poller's signal has announced a change since
 // the last check began. Pass true if the last check found nothing that can change merely because time passes.
 func (p *Poller) Next(ctx context.Context, d time.Duration, settled bool) bool {
-	return p.NextOr(ctx, d, settled, nil)
+	return p.NextOr(ctx, d, settled, nil, nil)
 }
 
 // NextOr waits until the caller's next periodic check is due, and reports false if ctx has ended. It waits for d,
 // rounded up as by [Until]. If settled is true, the last check found nothing that time alone can change, so NextOr also
-// waits until the poller's signal has announced a change since that check began. Both waits end at once when sooner is
-// closed. sooner may be nil.
-func (p *Poller) NextOr(ctx context.Context, d time.Duration, settled bool, sooner <-chan struct{}) bool {
+// waits until the poller's signal has announced a change since that check began. Both waits end at once when a or b is
+// closed. Each may be nil.
+func (p *Poller) NextOr(ctx context.Context, d time.Duration, settled bool, a, b <-chan struct{}) bool {
 	select {
 	case <-After(d):
-	case <-sooner:
+	case <-a:
+	case <-b:
 	case <-ctx.Done():
 	}
 	if settled {
 		select {
 		case <-p.changed:
-		case <-sooner:
+		case <-a:
+		case <-b:
 		case <-ctx.Done():
 		}
 	}

@@ -241,11 +241,8 @@ func (hm *Manager) FollowerCopied() {
 // StartsChanged is called when a follower has reported different starts.
 func (hm *Manager) StartsChanged() { hm.started.Notify() }
 
-// StartedOr returns a channel that is closed when the followers' starts change or other is closed, until stop is
-// called.
-func (hm *Manager) StartedOr(other <-chan struct{}) (either <-chan struct{}, stop func()) {
-	return wait.Either(hm.started.Watch(), other)
-}
+// WatchStarts returns a channel that is closed when the followers' starts change.
+func (hm *Manager) WatchStarts() <-chan struct{} { return hm.started.Watch() }
 
 // followerStarts returns the start of each follower of the copy: the position after which the follower needs a restore
 // point, because it cannot replay from earlier ones. It leaves out the followers at the site except, which may be

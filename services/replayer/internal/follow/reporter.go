@@ -89,7 +89,8 @@ func (r *Reporter) reportChanges(ctx context.Context, own *Copy, src *Source) er
 	var reported *values
 	poller := r.dir.Wakeup.Poller()
 	for {
-		changed, stop := own.History.StartedOr(r.dir.Config.Changed())
+		startsChanged := own.History.WatchStarts()
+		settingsChanged := r.dir.Config.Changed()
 		current := values{reads: r.readRevision(src), lag: r.dir.lagAllowed(), quarantined: len(own.Damage().Quarantined) > 0}
 		current.starts, _ = own.History.Starts(ctx, src.SiteID) // empty after an error; the source then keeps the previous starts
 		var err error
@@ -100,9 +101,7 @@ func (r *Reporter) reportChanges(ctx context.Context, own *Copy, src *Source) er
 			err = r.Committed(ctx, own.Applier.Marks().Committed)
 		}
 		// True says that time alone changes none of the values, so the poller waits until a change is signalled.
-		again := err == nil && poller.NextOr(ctx, AdmissionInterval, true, changed)
-		stop()
-		if !again {
+		if err != nil || !poller.NextOr(ctx, AdmissionInterval, true, startsChanged, settingsChanged) {
 			return err
 		}
 	}
