@@ -242,7 +242,13 @@ func TestThawAlwaysFollows(t *testing.T) {
 		go func() { ended <- s.Run("snap", "create", "vms/db@s", "--freeze", "--timeout", "30s") }()
 		harness.Await(t, harness.WaitTimeout, "the file system is frozen", func() error {
 			_, err := os.Stat(h.dir + "/reached")
-			return harness.Unless(err == nil || c.happen == nil && len(ended) > 0, "%v", err) // on a busy machine, the limit can come first
+			if err == nil || len(ended) == 0 {
+				return err
+			}
+			if c.happen != nil {
+				t.Fatalf("the command has ended before its freeze: %v", <-ended)
+			}
+			return nil // on a busy machine, the limit can come first
 		})
 		if c.happen != nil {
 			c.happen()
