@@ -37,8 +37,12 @@ func (m Mirror) endChoices() hints.Advice {
 	if m.Retain > 0 {
 		free = slices.Insert(free, 0, hints.Here("mirror", "set", name, "--retain", "off"))
 	}
+	revive := "revive the directory here"
+	if m.Delay > 0 {
+		revive = "clone or export its images, because a promotion applies the removals that --delay has held back, and only then " + revive
+	}
 	return hints.Do("keep the copy", hints.Here("mirror", "keep", name)).Or("delete it", free...).
-		Or("revive the directory here", hints.Here("mirror", "promote", "--force", name))
+		Or(revive, hints.Here("mirror", "promote", "--force", name))
 }
 
 // endWarnings returns all warnings of a replica whose primary has removed the directory or is removing it. Most of the
