@@ -821,7 +821,7 @@ groups:
         labels: { severity: warning, condition: replica_ended }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: the primary has removed a directory, and its replica here may still hold data"
-          description: "Keep the copy with `tidemark mirror keep`, free it with `tidemark mirror remove --ended`, or revive it with `tidemark mirror promote --force`. That applies the removals that `--delay` has held back, so clone or export the images first."
+          description: "Keep the copy with `tidemark mirror keep`, free it with `tidemark mirror remove --ended`, or revive it with `tidemark mirror promote --force`. That applies the removals that `--delay` has held back, so export the images first."
           runbook: docs/operate/monitoring.md#alerts
       - alert: MirroringEnded
         expr: |-

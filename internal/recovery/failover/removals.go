@@ -22,7 +22,7 @@ func (g Goal) decideEnded(p *pair) decision {
 	case p.here.primary():
 		return decision{step: Done}
 	case !p.there.primary():
-		return because(Skip, "its primary has removed it; `mirror promote --force` revives the copy that is left")
+		return because(Skip, "its primary has removed it; `mirror status` says how to revive the copy that is left")
 	case p.here.Ended == nil:
 		return because(Unknown, "the replica of a removed directory still has the name here")
 	}

@@ -389,7 +389,7 @@ func mirrorRows() []Condition {
 	}, {
 		Name: ReplicaEnded, Rank: Undelivered, From: Hosts, Alert: "ReplicaEnded", For: 5 * time.Minute,
 		Summary: "the primary has removed a directory, and its replica here may still hold data",
-		Do:      "Keep the copy with `tidemark mirror keep`, free it with `tidemark mirror remove --ended`, or revive it with `tidemark mirror promote --force`. That applies the removals that `--delay` has held back, so clone or export the images first.",
+		Do:      "Keep the copy with `tidemark mirror keep`, free it with `tidemark mirror remove --ended`, or revive it with `tidemark mirror promote --force`. That applies the removals that `--delay` has held back, so export the images first.",
 	}, {
 		Name: MirroringEnded, Rank: Undelivered, From: Peers, Alert: "MirroringEnded",
 		Summary: "a peer has ended the mirroring of a pool",

@@ -39,7 +39,7 @@ func (m Mirror) endChoices() hints.Advice {
 	}
 	revive := "revive the directory here"
 	if m.Delay > 0 {
-		revive = "clone or export its images, because a promotion applies the removals that --delay has held back, and only then " + revive
+		revive = "export its images, because a promotion applies the removals that --delay has held back, and only then " + revive
 	}
 	return hints.Do("keep the copy", hints.Here("mirror", "keep", name)).Or("delete it", free...).
 		Or(revive, hints.Here("mirror", "promote", "--force", name))

@@ -180,8 +180,8 @@ func (c *cli) withoutEnded(dirs []api.Directory) (living []api.Directory) {
 		}
 	}
 	if ended != nil {
-		c.Infof("note: ended replicas are left out: %s. To revive one, name it: `%s`",
-			overview.Some(ended, leftOutShown), hints.Command("mirror", "promote", "--force", hints.Directory(ended[0])))
+		c.Infof("note: ended replicas are left out: %s. To revive one, see `%s`",
+			overview.Some(ended, leftOutShown), hints.Command("mirror", "status", hints.Directory(ended[0])))
 	}
 	return living
 }
