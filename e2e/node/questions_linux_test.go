@@ -160,3 +160,31 @@ func TestMirrorCommandsAskOnATerminal(t *testing.T) {
 	demandQuestion(west, "mirror peer remove vms east", "if it returns, it takes writes", "n\n", harness.ExitRefused)
 	demandQuestion(west, "pool remove vms", "may be the last one", "n\n", harness.ExitRefused)
 }
+
+func TestRevivalAsksBeforeItAppliesDelayedRemovals(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	east, west := harness.Pair(t)
+	dirs := []string{"vms/delayed", "vms/emptied"}
+	for _, dir := range dirs {
+		east.CreateImage(dir+"/disk", "1MiB")
+		west.Must("mirror", "add", dir)
+		harness.AwaitLevel(t, east, west, dir)
+	}
+	west.Must("mirror", "set", "vms/delayed", "--delay", "1h")
+	west.Must("mirror", "set", "vms/emptied", "--keep-removed", "1h") // without a trash, the site would delete this copy
+	for _, dir := range dirs {
+		east.Must("image", "remove", dir+"/disk")
+	}
+	harness.AwaitLevel(t, east, west, "vms/emptied")
+	for _, dir := range dirs {
+		east.Must("dir", "remove", dir)
+		harness.Await(t, harness.WaitTimeout, "the end of "+dir, func() error {
+			shown := west.Must("mirror", "status", dir)
+			return harness.Unless(harness.Contains(shown, "removed the directory at"), "%s", shown)
+		})
+	}
+	demandQuestion(west, "mirror promote --force vms/delayed", "the last copy of 1 image (1MiB)", "n\n", harness.ExitRefused)
+	west.Must("image", "info", "vms/delayed/disk")
+	demandNoQuestion(west, "mirror promote --force vms/emptied")
+}

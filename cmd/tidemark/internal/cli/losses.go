@@ -46,7 +46,7 @@ func (in invocation) answeringPrimary(ctx context.Context, d api.Directory, stat
 
 // promotionLoss returns the warning that `mirror promote --force` shows for the directory d before it asks for
 // confirmation, or "" for no warning. If d's primary still answers, the promotion causes a split brain. Otherwise it
-// may lose changes that only another site's replica has.
+// may lose changes that only another site's replica has, or the images of an ended replica.
 func promotionLoss(ctx context.Context, in invocation, d api.Directory) (string, error) {
 	scope, err := admin.ParsePoolScope(in.args[0])
 	if err == nil && scope.Tree && d.Ended != nil { // the promotion of a tree leaves out an ended replica
@@ -55,6 +55,9 @@ func promotionLoss(ctx context.Context, in invocation, d api.Directory) (string,
 	status, _ := in.status(ctx, d) // an error is ignored, because the peers can be asked without the status
 	if d.Role == events.Master && status.Replaced == nil {
 		return "", nil
+	}
+	if loss := revivalLoss(d, status); loss != "" {
+		return loss, nil
 	}
 
 	primary, err := in.answeringPrimary(ctx, d, status, false)
@@ -73,6 +76,22 @@ func promotionLoss(ctx context.Context, in invocation, d api.Directory) (string,
 		lacks = fmt.Sprintf("%s (%s), and %s", overview.Entries(a.Entries), quantity.Size(a.Bytes), lacks)
 	}
 	return fmt.Sprintf("site %s answers and stays primary: a split brain, in which this site lacks %s; `failover` without --force loses nothing", primary, lacks), nil
+}
+
+// revivalLoss returns the warning for the promotion of an ended replica that has a delay, or "" for any other. A
+// primary removes its images before its directory, so the changes that the delay has held back end with those removals.
+func revivalLoss(d api.Directory, status api.Status) string {
+	if d.Ended == nil || d.Delay == 0 {
+		return ""
+	}
+	images := "its images"
+	if c := status.Contents; c != nil {
+		if c.Images == 0 {
+			return ""
+		}
+		images = contentsText(c)
+	}
+	return "a promotion applies the removals that --delay has held back, and this may be the last copy of " + images + "; export that first"
 }
 
 // peerLosses returns the warning that `mirror peer remove` shows before it asks for confirmation. There is a warning
