@@ -50,6 +50,29 @@ func TestNamesakeAdviceKeepsTheNewerOfEach(t *testing.T) {
 	}
 }
 
+// If each of two primaries advised to resync a third site's replica from itself, the advice would never end.
+func TestNamesakeAdviceNamesThePrimaryBeforeItsReplica(t *testing.T) {
+	for _, sites := range [][]string{{"north", "west"}, {"west", "north"}} {
+		s := halfMirrored(func(_ int, s *api.Status) {
+			s.Namesakes = sites
+			for _, site := range sites {
+				n := api.Namesake{Ours: api.UnmeasuredSide("east", true, false), Theirs: api.UnmeasuredSide(site, site == "north", false)}
+				n.Site = site
+				s.NamesakeSides = append(s.NamesakeSides, n)
+			}
+		})
+		s.Map.Site.Name = "east"
+		s.Map.Peers = lists.Map(sites, func(site string) PoolPeer { return PoolPeer{Pool: "vms", Peer: api.Peer{Site: site}} })
+		all := fmt.Sprint(s.Warnings())
+		if !strings.Contains(all, "site north has an unrelated directory of that name") || strings.Contains(all, "--only-at west") {
+			t.Errorf("with the peers %v: %s", sites, all)
+		}
+		if shown := NamesakesOf([]Mirror{s.Rows[1].Mirror}); len(shown) != 1 || shown[0][0].Split.Peer != "north" {
+			t.Errorf("with the peers %v, mirror status compares %d sites", sites, len(shown))
+		}
+	}
+}
+
 func TestFailbackAdviceWaitsForASiteThatIsAway(t *testing.T) {
 	scattered := halfMirrored(func(_ int, s *api.Status) { s.Replaces = &api.Replacement{Site: "west", By: "east"} })
 	goneAgain := twenty(func(_ int, s *api.Status) {

@@ -82,11 +82,24 @@ func NamesakesOf(all []Mirror) []Splits {
 		if m.Replaced != nil {
 			self = m.Replaced.Site
 		}
-		for _, site := range m.Namesakes {
+		for _, site := range m.namesakesToDecide() {
 			compared = append(compared, m.namesakeAt(self, hints.Place{Site: site}))
 		}
 	}
 	return SplitsOf(compared)
+}
+
+// namesakesToDecide returns the sites whose namesakes the operator should decide about now. Replicas wait while any
+// namesake may be a primary. Taking that primary's replica would leave it without one, and it would advise taking it back.
+func (m Mirror) namesakesToDecide() []string {
+	primaries := slices.DeleteFunc(slices.Clone(m.Namesakes), func(site string) bool {
+		n, compared := lists.Find(m.NamesakeSides, func(n api.Namesake) bool { return n.Site == site })
+		return compared && !n.Theirs.Primary
+	})
+	if len(primaries) == 0 {
+		return m.Namesakes
+	}
+	return primaries
 }
 
 // NamesakeChoices returns the remedies for g, a group of directories that have namesakes at one site. Each remedy keeps

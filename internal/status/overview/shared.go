@@ -352,8 +352,8 @@ func (m Map) commandsSparing(site string, rows []Row, spares func(api.Directory)
 
 // replicaHint returns the advice for the directories in rows, which are in one pool and have no replica. It adds
 // replicas at the first peer that can take any of them. If namesakes are in the way at every peer, it offers the choice
-// between the namesakes. If the pool has no peer to send to, it advises pairing. all has every known directory of this
-// site.
+// between the namesakes, if possible at a site that is their primary. If the pool has no peer to send to, it advises
+// pairing. all has every known directory of this site.
 func (m Map) replicaHint(pool string, rows, all []Row) hints.Advice {
 	namesakes := "" // a site at which all the directories have namesakes
 	for _, p := range m.Peers {
@@ -365,7 +365,10 @@ func (m Map) replicaHint(pool string, rows, all []Row) hints.Advice {
 			add := m.commandsSparing(p.Site, free, sharedWith(p.Site, all), "mirror", "add")
 			return hints.Advice{inTurn("add a replica at site "+p.Site+", unless one is queued there", add)}
 		}
-		namesakes = p.Site
+		decideNow := slices.ContainsFunc(rows, func(r Row) bool { return slices.Contains(r.namesakesToDecide(), p.Site) })
+		if decideNow || namesakes == "" {
+			namesakes = p.Site
+		}
 	}
 	if namesakes != "" {
 		return m.namesakeHint(namesakes, rows, all)
