@@ -33,7 +33,7 @@ func operations() []action {
 		{25, (*generator).setMirror},
 		{45, (*generator).failOver},
 		{35, (*generator).loseSite},
-		{15, (*generator).splitBrain},
+		{40, (*generator).splitBrain},
 		{10, func(g *generator, _ *directory) { g.add("skip %s", pick(g, "1h", "2d", "40d")) }},
 		{20, func(g *generator, _ *directory) { g.add("wait %s", pick(g, "40s", "90s")) }},
 	}
