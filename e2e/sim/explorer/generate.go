@@ -200,6 +200,9 @@ func (g *generator) shareLink() {
 		via = g.gateways[0]
 	}
 	g.add("")
+	if len(g.units) > 0 {
+		g.shutDownDomains()
+	}
 	for _, name := range []string{"light", "heavy1", "heavy2", "copied"} {
 		g.add("%s: image create %s/%s/disk --size 32MiB\nhas %s %[2]s/%[3]s/disk", from, tree, name, to)
 	}

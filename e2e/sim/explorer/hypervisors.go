@@ -74,6 +74,16 @@ func (g *generator) useVirsh(d *directory) {
 	}
 }
 
+// shutDownDomains stops the guests at both hosts. One whose disks have moved without it sends its requests over the link
+// between the sites, and they are not part of that link's shares.
+func (g *generator) shutDownDomains() {
+	for _, d := range g.directories {
+		for _, site := range g.sites {
+			g.add("try virsh %s shutdown %s", site, path.Base(d.name))
+		}
+	}
+}
+
 // startTooEarly starts a guest while its site or its gateway is away.
 func (g *generator) startTooEarly(d *directory) {
 	away := g.primary + pick(g, "", "-gateway")
