@@ -73,6 +73,24 @@ func TestNamesakeAdviceNamesThePrimaryBeforeItsReplica(t *testing.T) {
 	}
 }
 
+func TestNamesakeAdviceTakesNoReplicaOfScatteredPrimaries(t *testing.T) {
+	sites := []string{"north", "west"}
+	s := halfMirrored(func(i int, s *api.Status) {
+		s.Namesakes = sites
+		for _, site := range sites { // north is the primary of vms/prod, and west of vms/test
+			n := api.Namesake{Ours: api.UnmeasuredSide("east", true, false), Theirs: api.UnmeasuredSide(site, site == sites[i/10], false)}
+			n.Site = site
+			s.NamesakeSides = append(s.NamesakeSides, n)
+		}
+	})
+	s.Map.Site.Name = "east"
+	s.Map.Peers = lists.Map(sites, func(site string) PoolPeer { return PoolPeer{Pool: "vms", Peer: api.Peer{Site: site}} })
+	all := fmt.Sprint(s.Warnings())
+	if !strings.Contains(all, "--keep east vms/test/...") || strings.Contains(all, "--keep east vms/...") {
+		t.Error(all)
+	}
+}
+
 func TestFailbackAdviceWaitsForASiteThatIsAway(t *testing.T) {
 	scattered := halfMirrored(func(_ int, s *api.Status) { s.Replaces = &api.Replacement{Site: "west", By: "east"} })
 	goneAgain := twenty(func(_ int, s *api.Status) {

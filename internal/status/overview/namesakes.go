@@ -89,13 +89,15 @@ func NamesakesOf(all []Mirror) []Splits {
 	return SplitsOf(compared)
 }
 
-// namesakesToDecide returns the sites whose namesakes the operator should decide about now. Replicas wait while any
-// namesake may be a primary. Taking that primary's replica would leave it without one, and it would advise taking it back.
+// namesakesToDecide returns the sites whose namesakes the operator should decide about now. Primaries that answer come
+// first. If this site took the replica of such a primary, that primary would advise taking the replica back.
 func (m Mirror) namesakesToDecide() []string {
-	primaries := slices.DeleteFunc(slices.Clone(m.Namesakes), func(site string) bool {
-		n, compared := lists.Find(m.NamesakeSides, func(n api.Namesake) bool { return n.Site == site })
-		return compared && !n.Theirs.Primary
-	})
+	var primaries []string
+	for _, n := range m.NamesakeSides {
+		if n.Theirs.Primary {
+			primaries = append(primaries, n.Site)
+		}
+	}
 	if len(primaries) == 0 {
 		return m.Namesakes
 	}

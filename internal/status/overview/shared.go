@@ -356,6 +356,7 @@ func (m Map) commandsSparing(site string, rows []Row, spares func(api.Directory)
 // pairing. all has every known directory of this site.
 func (m Map) replicaHint(pool string, rows, all []Row) hints.Advice {
 	namesakes := "" // a site at which all the directories have namesakes
+	toDecide := rows
 	for _, p := range m.Peers {
 		if p.Pool != pool || p.Direction == events.ReceiveOnly {
 			continue
@@ -365,13 +366,16 @@ func (m Map) replicaHint(pool string, rows, all []Row) hints.Advice {
 			add := m.commandsSparing(p.Site, free, sharedWith(p.Site, all), "mirror", "add")
 			return hints.Advice{inTurn("add a replica at site "+p.Site+", unless one is queued there", add)}
 		}
-		decideNow := slices.ContainsFunc(rows, func(r Row) bool { return slices.Contains(r.namesakesToDecide(), p.Site) })
-		if decideNow || namesakes == "" {
+		here := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return !slices.Contains(r.namesakesToDecide(), p.Site) })
+		if len(here) > 0 {
+			namesakes = p.Site
+			toDecide = here
+		} else if namesakes == "" {
 			namesakes = p.Site
 		}
 	}
 	if namesakes != "" {
-		return m.namesakeHint(namesakes, rows, all)
+		return m.namesakeHint(namesakes, toDecide, all)
 	}
 	return hints.Do("pair it with a site that is to keep the replica", hints.Here("mirror", "peer", "create-token", pool))
 }
