@@ -161,7 +161,7 @@ func TestMirrorCommandsAskOnATerminal(t *testing.T) {
 	demandQuestion(west, "pool remove vms", "may be the last one", "n\n", harness.ExitRefused)
 }
 
-func TestRevivalAsksBeforeItAppliesDelayedRemovals(t *testing.T) {
+func TestEndedReplicaAsksBeforeItAppliesDelayedRemovals(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
@@ -184,7 +184,13 @@ func TestRevivalAsksBeforeItAppliesDelayedRemovals(t *testing.T) {
 			return harness.Unless(harness.Contains(shown, "removed the directory at"), "%s", shown)
 		})
 	}
-	demandQuestion(west, "mirror promote --force vms/delayed", "the last copy of 1 image (1MiB)", "n\n", harness.ExitRefused)
+	for _, line := range []string{"mirror promote --force vms/delayed", "mirror set vms/delayed --delay 0s", "mirror set vms/... --delay 0s"} {
+		demandQuestion(west, line, "the last copy of 1 image (1MiB)", "n\n", harness.ExitRefused)
+	}
+	demandNoQuestion(west, "mirror set vms/delayed --delay 1ms")
 	west.Must("image", "info", "vms/delayed/disk")
 	demandNoQuestion(west, "mirror promote --force vms/emptied")
+	if shown := west.Must("mirror", "promote", "--force", "vms/delayed", "-o", "json"); !harness.Contains(shown, "the last copy of 1 image") {
+		t.Errorf("a script is not told of the removals: %s", shown)
+	}
 }

@@ -45,7 +45,7 @@ func Dangers() []Danger {
 		{"mirror promote", Overrules, []string{"force"}},
 		{"mirror remove", Deletes, nil},
 		{"mirror resync", Overrules, nil},
-		{"mirror set", Deletes, []string{"retain", "keep-removed"}},
+		{"mirror set", Deletes, []string{"retain", "keep-removed", "delay"}},
 		{"mirror trash remove", Deletes, nil},
 		{"pool remove", Deletes, nil},
 		{"restore", Deletes, []string{"at"}},

@@ -60,7 +60,7 @@ func dangers() map[string]danger {
 		"mirror promote":      {question: "Promote by force?", losses: inScope(admin.ParsePoolScope, promotionLoss)},
 		"mirror remove":       {question: "Remove?", losses: replicaLosses},
 		"mirror resync":       {question: "Discard these changes?", losses: inScope(admin.ParseScope, resyncLoss), notForTrees: true},
-		"mirror set":          {question: "Drop them?", losses: inScope(admin.ParseScope, retentionLoss)},
+		"mirror set":          {question: "Change the settings?", losses: inScope(admin.ParseScope, settingsLoss)},
 		"mirror trash remove": {question: "Delete the image?", losses: always("the primary has removed this image, so the trash may have its last copy")},
 		"pool remove":         {question: "Remove the pool?", losses: poolLosses},
 		"restore":             {question: "Restore the directory?", losses: inScope(admin.ParseScope, restoreLoss), notForTrees: true},

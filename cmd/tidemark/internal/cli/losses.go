@@ -45,8 +45,7 @@ func (in invocation) answeringPrimary(ctx context.Context, d api.Directory, stat
 }
 
 // promotionLoss returns the warning that `mirror promote --force` shows for the directory d before it asks for
-// confirmation, or "" for no warning. If d's primary still answers, the promotion causes a split brain. Otherwise it
-// may lose changes that only another site's replica has, or the images of an ended replica.
+// confirmation, or "" for no warning.
 func promotionLoss(ctx context.Context, in invocation, d api.Directory) (string, error) {
 	scope, err := admin.ParsePoolScope(in.args[0])
 	if err == nil && scope.Tree && d.Ended != nil { // the promotion of a tree leaves out an ended replica
@@ -56,10 +55,21 @@ func promotionLoss(ctx context.Context, in invocation, d api.Directory) (string,
 	if d.Role == events.Master && status.Replaced == nil {
 		return "", nil
 	}
-	if loss := revivalLoss(d, status); loss != "" {
-		return loss, nil
-	}
 
+	loss, err := otherSitesLoss(ctx, in, d, status)
+	switch heldBack := heldBackLoss(d, status); {
+	case heldBack == "":
+		return loss, err
+	case loss == "": // an error of the peers must not replace the loss that is known
+		return heldBack, nil
+	default:
+		return heldBack + "; " + loss, nil
+	}
+}
+
+// otherSitesLoss says what a forced promotion of d gives up at other sites, or returns "". If d's primary still answers,
+// the promotion causes a split brain. Otherwise it may lose changes that only another site's replica has.
+func otherSitesLoss(ctx context.Context, in invocation, d api.Directory, status api.Status) (string, error) {
 	primary, err := in.answeringPrimary(ctx, d, status, false)
 	if primary == "" {
 		// No primary answers. Better is the copy that the promotion would pass over: another site's primary, or a copy
@@ -78,20 +88,22 @@ func promotionLoss(ctx context.Context, in invocation, d api.Directory) (string,
 	return fmt.Sprintf("site %s answers and stays primary: a split brain, in which this site lacks %s; `failover` without --force loses nothing", primary, lacks), nil
 }
 
-// revivalLoss returns the warning for the promotion of an ended replica that has a delay, or "" for any other. A
-// primary removes its images before its directory, so the changes that the delay has held back end with those removals.
-func revivalLoss(d api.Directory, status api.Status) string {
-	if d.Ended == nil || d.Delay == 0 {
+// heldBackLoss returns the warning for a command that makes an ended replica apply the changes that it has held back, or
+// "" if there are none. A primary removes its images before its directory, so those changes may remove the images here.
+func heldBackLoss(d api.Directory, status api.Status) string {
+	if d.Ended == nil && !status.Ending {
 		return ""
 	}
 	images := "its images"
+	holdsBack := d.Delay > 0 // all that is known without the copy's status
 	if c := status.Contents; c != nil {
-		if c.Images == 0 {
-			return ""
-		}
 		images = contentsText(c)
+		holdsBack = c.Images > 0 && status.Applied.Position < status.Position.Position
 	}
-	return "a promotion applies the removals that --delay has held back, and this may be the last copy of " + images + "; export that first"
+	if !holdsBack {
+		return ""
+	}
+	return "this applies the changes that were held back, including any removals, to what may be the last copy of " + images
 }
 
 // peerLosses returns the warning that `mirror peer remove` shows before it asks for confirmation. There is a warning
@@ -233,16 +245,23 @@ func (in invocation) shortens(flag string, seconds float64) bool {
 	return given.Seconds() < seconds
 }
 
-// retentionLoss returns the warning that `mirror set` shows for the replica d before it asks for confirmation, or ""
+// settingsLoss returns the warning that `mirror set` shows for the replica d before it asks for confirmation, or ""
 // for no warning. A shorter --retain drops older points of the replica's own past, and a shorter --keep-removed drops
-// removed images from its trash.
-func retentionLoss(_ context.Context, in invocation, d api.Directory) (string, error) {
+// removed images from its trash. An ended replica holds changes back for as long as it has any --delay.
+func settingsLoss(ctx context.Context, in invocation, d api.Directory) (string, error) {
 	var losses []string
 	if in.shortens("retain", d.Retain) {
 		losses = append(losses, "it retains "+quantity.Seconds(d.Retain)+" now, and the points beyond the new time exist only here")
 	}
 	if in.shortens("keep-removed", d.KeepRemoved) {
 		losses = append(losses, "it keeps removed images for "+quantity.Seconds(d.KeepRemoved)+" now, and those beyond the new time exist only here")
+	}
+	endsDelay := d.Delay > 0 && in.shortens("delay", time.Nanosecond.Seconds())
+	if endsDelay {
+		status, _ := in.status(ctx, d) // heldBackLoss assumes the worst without it
+		if loss := heldBackLoss(d, status); loss != "" {
+			losses = append(losses, loss)
+		}
 	}
 	return strings.Join(losses, "; "), nil
 }

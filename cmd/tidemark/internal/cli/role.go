@@ -78,8 +78,10 @@ directory, which holds the images named POOL/IMAGE. POOL/TREE/... is a tree.
 
 			// A certain loss is printed before the promotion, and a doubtful one only once the promotion has succeeded.
 			var lost *admin.Loss
+			var notes []string
 			if force {
 				lost = s.PromotionLoss(ctx, name)
+				notes = c.revivalNotes(ctx, s, name)
 			}
 			if lost != nil && !lost.Doubtful {
 				c.Infof("%s: %s", name, lost)
@@ -88,11 +90,29 @@ directory, which holds the images named POOL/IMAGE. POOL/TREE/... is a tree.
 			if lost != nil && lost.Doubtful && err == nil {
 				c.Infof("%s: %s", name, lost)
 			}
-			return roleChange{Directory: d, Lost: lost}, err
+			if err != nil {
+				notes = nil
+			}
+			return roleChange{Directory: d, Lost: lost, Notes: notes}, err
 		},
 		notes: localImageNotes,
 	})
 	return cmd
+}
+
+// revivalNotes says what the promotion of an ended replica does to its images, because a script is not asked about that.
+func (c *cli) revivalNotes(ctx context.Context, s *admin.Client, name events.DirectoryName) []string {
+	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Details) // a note must not use up the promotion's time
+	defer cancel()
+	d, err := s.Resolve(ctx, name)
+	if err != nil || d.Ended == nil { // the promotion reports the error
+		return nil
+	}
+	status, _ := api.DirectoryStatus.Call(ctx, s.HostOnce(d), api.Nothing{}) // heldBackLoss assumes the worst without it
+	if loss := heldBackLoss(d, status); loss != "" {
+		return []string{loss}
+	}
+	return nil
 }
 
 // changeRoles returns the run function of `mirror promote` or `mirror demote`, as v describes it. That function changes
