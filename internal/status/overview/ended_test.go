@@ -86,7 +86,8 @@ func TestNamesakeAdviceTakesNoReplicaOfScatteredPrimaries(t *testing.T) {
 	s.Map.Site.Name = "east"
 	s.Map.Peers = lists.Map(sites, func(site string) PoolPeer { return PoolPeer{Pool: "vms", Peer: api.Peer{Site: site}} })
 	all := fmt.Sprint(s.Warnings())
-	if !strings.Contains(all, "--keep east vms/test/...") || strings.Contains(all, "--keep east vms/...") {
+	takesReplicas := strings.Contains(all, "--keep east vms/prod") || strings.Contains(all, "--keep east vms/...")
+	if takesReplicas || !strings.Contains(all, "--keep east vms/test/...") {
 		t.Error(all)
 	}
 }
