@@ -22,7 +22,7 @@ import (
 // stream is created meanwhile.
 func TestUsersChangeUnderWork(t *testing.T) {
 	if tier.RaceDetector {
-		t.Skip("nats-server 2.15.2 races with itself when it reloads under any JetStream request: processServiceImport reads without a lock")
+		t.Skip("nats-server 2.15 races with itself when it reloads under any JetStream request: processServiceImport reads without a lock")
 	}
 	d := runConfiguration(t, roomy)
 	b, err := bus.Connect(bus.Config{Name: "test", URL: d.server.ClientURL(), Key: d.keys[grants.Node], Log: slog.New(slog.DiscardHandler)})

@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/tier"
+	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/natsd"
 )
 
@@ -104,4 +105,30 @@ func TestSiteRecoversFromEachRefusal(t *testing.T) {
 	server, err = natsd.Start(t.Context(), cfg)
 	ok(err)
 	await(CertificateRefused)
+}
+
+// One --nats-ca applies to all sites of a gateway, and to all peers of a site. Some of those may have no TLS.
+func TestAuthorityDoesNotDemandTLS(t *testing.T) {
+	tier.Medium(t)
+	t.Parallel()
+	https := httptest.NewTLSServer(nil) // for its certificate
+	https.Close()
+	ca := filepath.Join(t.TempDir(), "ca.pem")
+	if err := os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: https.Certificate().Raw}), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	log := slog.New(slog.NewTextHandler(sitetest.NewLog(t, "gateway"), nil))
+	for name, serverTLS := range map[string]*tls.Config{"without TLS": nil, "with TLS": {Certificates: https.TLS.Certificates}} {
+		address := sitetest.FreeAddress(t)
+		server, err := natsd.Start(t.Context(), natsd.Config{Name: "west", Dir: t.TempDir(), Listen: address, Sync: natsd.SyncNever, Log: log, TLS: serverTLS})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(server.Stop)
+		b, err := bus.Connect(bus.Config{URL: "nats://" + address, CA: ca, Log: log})
+		if err != nil {
+			t.Fatalf("a server %s: %v", name, err)
+		}
+		b.Conn().Close()
+	}
 }

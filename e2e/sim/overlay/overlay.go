@@ -23,7 +23,7 @@ import (
 
 // goRelease is the release of Go whose scheduler goPatch was written for. Hunks that still apply to another release do
 // not show that they still have the same effect.
-const goRelease = "go1.26"
+const goRelease = "go1.27"
 
 //go:embed go.txtar
 var goPatch []byte

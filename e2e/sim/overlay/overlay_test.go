@@ -27,7 +27,7 @@ func TestApply(t *testing.T) {
 }
 
 func TestAnotherGoIsRefused(t *testing.T) {
-	for _, installed := range []string{"go1.27.0", "devel", goRelease + ".1"} { // the last has no sources
+	for _, installed := range []string{"go1.26.0", "go1.28.0", "devel", goRelease + ".1"} { // the last has no sources
 		if _, err := ofGo(installed, t.TempDir()); err == nil || !strings.Contains(err.Error(), "does not fit "+installed) {
 			t.Errorf("%s: %v", installed, err)
 		}

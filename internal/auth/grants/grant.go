@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/nats-io/nkeys"
 )
 
 // Grant is what a user may do. Subjects may hold wildcards.
@@ -45,6 +47,13 @@ func (u User) Of(connection string) Grant {
 		return part
 	}
 	return u.Parts[anyPart]
+}
+
+// IsUserKey reports whether s is the public half of a user's Ed25519 key. NATS also has post-quantum keys, but nodes
+// and peers of earlier releases refuse those.
+func IsUserKey(s string) bool {
+	_, err := nkeys.Decode(nkeys.PrefixByteUser, []byte(s)) // it takes no other algorithm
+	return err == nil && nkeys.IsValidPublicUserKey(s)
 }
 
 // inboxes is the first token of every inbox.

@@ -8,8 +8,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/nats-io/nkeys"
-
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
@@ -68,7 +66,7 @@ type Invited struct {
 func (v *Invited) Evolve(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.KeyInvited:
-		if CheckKeyName(f.Name) == nil && nkeys.IsValidPublicUserKey(f.Key) && !v.keys[f.Key] {
+		if CheckKeyName(f.Name) == nil && IsUserKey(f.Key) && !v.keys[f.Key] {
 			v.use(f.Name, f.Key)
 			v.admitted[f.Name] = *f
 		}
@@ -144,7 +142,7 @@ func (v *Invited) Invite(r api.InviteRequest, at events.Instant) (*events.KeyInv
 	}
 	_, taken := v.admitted[r.Name]
 	switch {
-	case !nkeys.IsValidPublicUserKey(r.Key):
+	case !IsUserKey(r.Key):
 		return nil, fault.New(fault.Usage, "the key is not the public half of a user's key (U…)")
 	case isBuiltIn(r.Name):
 		return nil, fault.New(fault.Exists, "%s is the name of a built-in key: choose another --name", r.Name)

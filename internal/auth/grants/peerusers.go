@@ -6,8 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/nats-io/nkeys"
-
 	"tidemark/events"
 	"tidemark/internal/proto/api"
 )
@@ -63,7 +61,7 @@ func loginKeys(peer events.PeerAdded) []string {
 	if !peer.PairingKeyOnly {
 		all = append(all, peer.Key)
 	}
-	return slices.DeleteFunc(all, func(key string) bool { return !nkeys.IsValidPublicUserKey(key) })
+	return slices.DeleteFunc(all, func(key string) bool { return !IsUserKey(key) })
 }
 
 // formerKeys returns the public keys with which a site that was removed as a pool's peer may still log in. If the site
@@ -193,7 +191,7 @@ func (p *poolUsers) addPeer(f *events.PeerAdded) {
 // formerPeerRetention.
 func (p *poolUsers) removePeer(f *events.PeerRemoved) {
 	switch was := p.peers[f.Peer]; {
-	case !nkeys.IsValidPublicUserKey(was.Key): // it could not log in
+	case !IsUserKey(was.Key): // it could not log in
 	case f.ByPeer:
 		p.former[f.Peer] = formerPeer{was: was, until: f.At + events.Instant(joinGrace)}
 	case was.Direction == events.SendOnly:
@@ -222,7 +220,7 @@ func (p *poolUsers) removalReported(f *events.PeerRemovalTold) {
 // result is zero if that site was removed as a peer again (void), or if the token has no valid key.
 func (t tokenUser) until() events.Instant {
 	switch {
-	case t.void || !nkeys.IsValidPublicUserKey(t.key):
+	case t.void || !IsUserKey(t.key):
 		return 0
 	case t.bearer != "":
 		return min(t.expires, t.used+events.Instant(joinGrace))

@@ -61,6 +61,9 @@ func of(pair nkeys.KeyPair) (*Key, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read a key: %w", err)
 	}
+	if !IsPublic(public) {
+		return nil, errors.New("the key is not an Ed25519 key, which is the only kind that Tidemark takes")
+	}
 	return &Key{pair, public}, nil
 }
 
@@ -137,7 +140,7 @@ func (k *Key) Seed() (string, error) {
 func (k *Key) Sign(nonce []byte) ([]byte, error) { return k.pair.Sign(nonce) }
 
 // IsPublic reports whether s is the public half of a user's key.
-func IsPublic(s string) bool { return nkeys.IsValidPublicUserKey(s) }
+func IsPublic(s string) bool { return grants.IsUserKey(s) }
 
 // String returns the public half, so that the seed is never printed.
 func (k *Key) String() string { return k.public }
@@ -214,7 +217,8 @@ func Trust(file string) (*tls.Config, error) {
 	return &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}, nil
 }
 
-// Trusting returns the option that verifies a server's certificate with trust, if the server presents one.
+// Trusting returns the option that verifies a server's certificate with trust, if the server presents one. From
+// version 1.56, nats.go would demand TLS with this option. That is why go.mod stays at 1.55.
 func Trusting(trust *tls.Config) nats.Option {
 	return func(o *nats.Options) error {
 		o.TLSConfig = trust.Clone()

@@ -2,6 +2,7 @@ package keys_test
 
 import (
 	"bytes"
+	"strings"
 	"testing"
 
 	"github.com/nats-io/nkeys"
@@ -26,5 +27,22 @@ func TestPairingKeysNeverChange(t *testing.T) {
 		if key, err := site.Pairing(peer); err != nil || key.Public() != want {
 			t.Errorf("the key for %s is %v (%v), want %s", peer, key, err, want)
 		}
+	}
+}
+
+func TestPostQuantumKeysAreRefused(t *testing.T) {
+	pair, err := nkeys.CreatePairWithAlg(nkeys.PrefixByteUser, nkeys.AlgMLDSA44)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if public, err := pair.PublicKey(); err != nil || keys.IsPublic(public) {
+		t.Errorf("the public half is accepted, or missing: %v", err)
+	}
+	seed, err := pair.Seed()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := keys.Parse(seed); err == nil || !strings.Contains(err.Error(), "Ed25519") {
+		t.Errorf("the seed: %v", err)
 	}
 }

@@ -85,6 +85,8 @@ func (c *Calendar) parse(line string) error {
 		return errors.New("give the time zone as a setting of its own")
 	case len(fields) != 5 && !isWord:
 		return errors.New("it needs five fields (minute, hour, day, month, weekday), like '30 2 * * *', or a word like @daily")
+	case !isWord:
+		line = listLooseRanges(fields)
 	}
 
 	// As in crontab(5), a line that restricts both the day and the weekday matches either.

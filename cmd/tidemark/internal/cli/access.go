@@ -14,7 +14,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/nats-io/nkeys"
 	"github.com/spf13/cobra"
 
 	"tidemark/cmd/tidemark/internal/server"
@@ -136,7 +135,7 @@ func readUserKeys(text string) ([]userKey, error) {
 		if len(fields) == 0 || fields[0][0] == '#' {
 			continue
 		}
-		if len(fields) != 2 || !nkeys.IsValidPublicUserKey(fields[1]) {
+		if len(fields) != 2 || !grants.IsUserKey(fields[1]) {
 			return nil, fault.New(fault.Usage, "line %d of the list of users: it is USER and a public key (U…)", number)
 		}
 		if slices.ContainsFunc(all, func(k userKey) bool { return k.Key == fields[1] }) {

@@ -71,7 +71,10 @@ func addTasks(root *cobra.Command) {
 func helpText(cmd *cobra.Command) string {
 	cmd.Root().Flag(contextFlag).Hidden = isServe(cmd)
 	cmd.Root().Flag(onlyAtFlag).Hidden = isServe(cmd) || cmd.CommandPath() == "tidemark gateway"
-	return strings.TrimSpace(cmp.Or(cmd.Long, cmd.Short)) + "\n\n" + cmd.UsageString()
+	// pflag prints this after the name of each switch, which would break scripts that read the names from the help.
+	const switchValues = "[=true|false]"
+	usage := strings.ReplaceAll(cmd.UsageString(), switchValues, strings.Repeat(" ", len(switchValues)))
+	return strings.TrimSpace(cmp.Or(cmd.Long, cmd.Short)) + "\n\n" + usage
 }
 
 // addHelp gives every command its examples, aliases and suggestions, cobra's own commands included.

@@ -17,9 +17,9 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// The server deletes a stream that it fails to open, whatever the error, and no check can rule out that files or memory
-// run short a moment later. So each file of a stream has a hard link, its pin, while the server opens the streams. If
-// that fails, or the process dies meanwhile, the deleted files are restored from their pins.
+// The server deletes a stream after some errors in opening it, and no check can rule out such an error a moment
+// later. So each file of a stream has a hard link, its pin, while the server opens the streams.
+// If that fails, or the process dies meanwhile, the deleted files are restored from their pins.
 //
 // All pins lie in one folder next to the streams, named DIGEST-PATH: a digest of the stream's name, which may be as
 // long as a file's, and the escaped path within the stream. The folder is renamed instead of removed, so that it still
@@ -40,7 +40,7 @@ func pinPrefix(stream string) string {
 }
 
 // Protect calls open, in which the NATS server opens its streams, and guards the streams' files meanwhile. The server
-// deletes a stream that it fails to open, whatever the error. So Protect first gives each file a second hard link,
+// deletes a stream after some errors in opening it. So Protect first gives each file a second hard link,
 // called a pin, and restores the deleted files from the pins after a failure. open returns whether JetStream runs, and
 // the first failure to open a stream.
 func (s Store) Protect(open func() (running bool, failure error)) error {

@@ -22,7 +22,7 @@ import (
 
 // Check runs before the server sees its store, because the server destroys what it cannot use:
 //
-//   - After any error in opening a stream it deletes the whole stream. See also [Store.Protect].
+//   - After some errors in opening a stream it deletes the whole stream. See also [Store.Protect].
 //   - It cuts a block off at the first invalid record, and a Raft log at the first entry that it cannot read.
 //   - It forgets its vote if it cannot read it, and skips a stream whose configuration it cannot read.
 //

@@ -1,0 +1,37 @@
+package natsd
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/events"
+	"tidemark/internal/harness/sitetest/tier"
+)
+
+// The server renames a stream's folder before it removes it. The new name must fit the file system too.
+func TestJournalWithTheLongestNameIsDeleted(t *testing.T) {
+	tier.Medium(t)
+	t.Parallel()
+	c := connect(t, start(t, config(t.TempDir())))
+	long := strings.Repeat("x", 255)
+	name := events.JournalStream(events.DirectoryName{Pool: long, Path: "/" + long}, "0123456789abcdef")
+	cfg := jetstream.StreamConfig{Name: name, Subjects: []string{"long"}}
+	if _, err := c.js.CreateStream(t.Context(), cfg); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.js.Publish(t.Context(), "long", []byte("a write")); err != nil {
+		t.Fatal(err)
+	}
+	if err := c.js.DeleteStream(t.Context(), name); err != nil {
+		t.Errorf("delete: %v", err)
+	}
+	again, err := c.js.CreateStream(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if held := again.CachedInfo().State.Msgs; held != 0 {
+		t.Errorf("a new journal of that name has %d messages of the deleted one", held)
+	}
+}
