@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -276,9 +277,9 @@ func TestGuardedProcesses(t *testing.T) {
 	if r.Code != 0 {
 		t.Errorf("a monitor looks on: %s", r)
 	}
-	for i := len(parts) - 1; i >= 0; i-- {
-		if code := parts[i].Stop(t); code != 0 {
-			t.Errorf("%s ended with exit code %d", parts[i].Name, code)
+	for _, part := range slices.Backward(parts) {
+		if code := part.Stop(t); code != 0 {
+			t.Errorf("%s ended with exit code %d", part.Name, code)
 		}
 	}
 }

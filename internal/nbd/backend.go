@@ -242,9 +242,8 @@ const textMax = 512
 // clientMessage returns the text that a client is shown for an error. Only the message of a [*fault.Error] is meant for
 // users; for any other error it returns fallback.
 func clientMessage(err error, fallback string) string {
-	var e *fault.Error
 	text := fallback
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*fault.Error](err); ok {
 		text = e.Message
 	}
 	if len(text) > textMax {

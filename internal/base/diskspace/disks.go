@@ -44,8 +44,7 @@ func (e *FullError) Is(target error) bool { return target == ErrFull }
 
 // FullDisk returns the message of the [*FullError] in err's chain, or "" if there is none.
 func FullDisk(err error) string {
-	var full *FullError
-	if errors.As(err, &full) {
+	if full, ok := errors.AsType[*FullError](err); ok {
 		return full.Error()
 	}
 	return ""

@@ -47,8 +47,7 @@ func ReadSecret(name string) (string, error) {
 
 // WithoutPath returns the cause of an [fs.PathError], for a message that names the file itself.
 func WithoutPath(err error) error {
-	var pathErr *fs.PathError
-	if errors.As(err, &pathErr) {
+	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
 		return pathErr.Err
 	}
 	return err

@@ -51,8 +51,7 @@ func withoutPassword(address string) string {
 
 // Error strips the URL from an error of package net/url or net/http.
 func Error(err error) error {
-	var urlErr *url.Error
-	if errors.As(err, &urlErr) {
+	if urlErr, ok := errors.AsType[*url.Error](err); ok {
 		return urlErr.Err
 	}
 	return err

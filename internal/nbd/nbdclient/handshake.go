@@ -132,8 +132,7 @@ func (h *handshake) request(opt wire.Option, data []byte, each func(wire.OptRepl
 // refusal is not an error. The parameters are those of [handshake.request].
 func (h *handshake) try(opt wire.Option, data []byte, each func(wire.OptReply, []byte) error) (bool, error) {
 	err := h.request(opt, data, each)
-	var refused *RefusedError
-	if errors.As(err, &refused) {
+	if _, ok := errors.AsType[*RefusedError](err); ok {
 		return false, nil
 	}
 	return err == nil, err

@@ -122,8 +122,7 @@ func (j stream) entries(ctx context.Context, f func(b *events.Batch, i int) erro
 		return eachEntry(message, f)
 	})
 
-	var gap *bus.GapError
-	if errors.As(err, &gap) {
+	if gap, ok := errors.AsType[*bus.GapError](err); ok {
 		// A gap is damage only if the stream still begins before it. Otherwise a trim may have made it.
 		if now, stateErr := j.bus.State(ctx, j.name); stateErr == nil && now.First < gap.Got {
 			return fault.New(fault.Corrupt, "messages %d to %d of %s cannot be read; `tidemark journal export --no-error` skips them",

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -251,8 +252,8 @@ func TestNames(t *testing.T) {
 		}
 	}
 	n := now()
-	for i := len(intents) - 1; i >= 0; i-- {
-		n.Undo(intents[i])
+	for _, intent := range slices.Backward(intents) {
+		n.Undo(intent)
 	}
 	n.AddImage(2, "second") // a removal does not say what it removed
 	n.AddSnapshot(1, "before")

@@ -15,6 +15,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -149,12 +150,11 @@ func serve(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) err
 	}
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
-			for i := len(p.undo) - 1; i >= 0; i-- {
-				p.undo[i]()
+			for _, undo := range slices.Backward(p.undo) {
+				undo()
 			}
 			// If p.cancel has ended the start, its cause says more than the step's error.
-			var refused *fault.Error
-			if errors.As(context.Cause(ctx), &refused) {
+			if refused, ok := errors.AsType[*fault.Error](context.Cause(ctx)); ok {
 				return refused
 			}
 			if ctx.Err() != nil && errors.Is(err, context.Canceled) {

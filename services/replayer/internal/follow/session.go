@@ -161,8 +161,7 @@ var ErrJournalChanged = fmt.Errorf("the source's journal has changed: %w", ErrRe
 // this copy; if not, the two have diverged. cause is the error that reported that the source's journal is the shorter
 // one. A failed lookup counts as false.
 func isPrefix(ctx context.Context, cause error, src *Source, long *bus.Log) bool {
-	var shorter *shorterError
-	if errors.As(cause, &shorter) {
+	if shorter, ok := errors.AsType[*shorterError](cause); ok {
 		_, err := applier.Find(ctx, long, shorter.sourceEnd)
 		return err == nil
 	}

@@ -136,8 +136,7 @@ func (st *Status) recordBlockage(state State, err error) (changed bool) {
 	st.blockage.published = state
 	st.blockage.split = nil
 	st.blockage.splitAt = time.Now()
-	var split *SplitError
-	if errors.As(err, &split) {
+	if split, ok := errors.AsType[*SplitError](err); ok {
 		st.blockage.split = split.Split
 	}
 	return changed

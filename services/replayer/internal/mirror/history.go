@@ -129,8 +129,7 @@ var errAhead = errors.New("the source has to catch up")
 // copy's last claims, awaitSource returns that [*claimsError], so that the claims are dropped. Otherwise it gives the
 // source some time to catch up, and returns [follow.ErrReconnect].
 func awaitSource(ctx context.Context, aheadErr error) error {
-	var claims *claimsError
-	if errors.As(aheadErr, &claims) {
+	if claims, ok := errors.AsType[*claimsError](aheadErr); ok {
 		return claims
 	}
 	wait.Sleep(ctx, follow.LaggingSourceDelay)
