@@ -46,7 +46,7 @@ func (s *site) freezingHost(name string, writeback bool) (*host, <-chan freezing
 func (s *site) snapFrozen(name string) <-chan error {
 	done := make(chan error, 1)
 	go func() {
-		_, err := try(s, api.SnapCreate, api.SnapCreateRequest{SnapRequest: api.SnapRequest{Snapshot: name}, Freeze: true})
+		_, err := try(s, api.SnapCreate, api.SnapCreateRequest{Snapshot: name, Freeze: true})
 		done <- err
 	}()
 	return done

@@ -250,7 +250,7 @@ func TestSubjects(t *testing.T) {
 			EntriesSubject(a, sampleID), TagSubject(a, sampleID), HeadSubject(sampleID), PositionSubject(sampleID, a+"."+b),
 			HeartbeatSubject(a, b), ControlSubject(a, b), RollCallSubject,
 			(&DirectoryMapped{Pool: a, Directory: sampleID}).Subject(), (&PoolCreated{Pool: a}).Subject(),
-			(&InstanceAdded{Node: a, Service: b}).Subject(), (&AcquireRequested{Assignment: Assignment{Node: a}}).Subject(),
+			(&InstanceAdded{Node: a, Service: b}).Subject(), (&AcquireRequested{Node: a}).Subject(),
 		} {
 			if !natsSubject(s) {
 				t.Fatalf("subject %q", s)

@@ -13,7 +13,7 @@ import (
 
 // reportFrom returns the report of a watcher whose host runs the guest web.
 func reportFrom(host string) api.GuestReport {
-	return api.GuestReport{GuestHolder: api.GuestHolder{UUID: "u", Domain: "web", Host: host, Token: host, Epoch: 1}, Machine: host, RunningSeconds: 600}
+	return api.GuestReport{UUID: "u", Domain: "web", Host: host, Token: host, Epoch: 1, Machine: host, RunningSeconds: 600}
 }
 
 // guestReporter returns a function that reports on vms/a, as a watcher does.

@@ -209,7 +209,7 @@ func TestVolumesEqualTheModel(t *testing.T) {
 	for _, s := range []*harness.Site{east, west} {
 		s.EnsurePool("v")
 		models = append(models, &volumeModel{
-			volumes: volumesAt(t, s), volumeState: volumeState{texts: map[string]string{}}, random: random,
+			volumes: volumesAt(t, s), texts: map[string]string{}, random: random,
 			backups: map[string]map[string]string{}, restorer: volumesAt(t, north),
 		})
 	}

@@ -25,7 +25,7 @@ func newRunbook(t *testing.T) *runbook {
 	t.Helper()
 	harness.Need(t, "qemu-io", "qemu-img")
 	r := &runbook{
-		KvmHosts: harness.KvmHosts{T: t, Dir: harness.ShortDir(t), Shells: map[string]*harness.ReaderShell{}},
+		T: t, Dir: harness.ShortDir(t), Shells: map[string]*harness.ReaderShell{},
 		examples: []string{"/run/tidemark-gateway/nbd", "hv2.sock"},
 	}
 	for _, site := range []string{"east", "west"} {

@@ -68,7 +68,7 @@ func TestSiteThatAReleaseHasFilled(t *testing.T) {
 		east.Put("vms/old/disk", 0, harness.TextBlock("before"))
 		js := east.JetStream()
 		harness.Pad(t, js, harness.IdleFact())
-		harness.Pad(t, js, &events.ReleaseAcknowledged{Assignment: events.Assignment{Operation: "none", Directory: "none", Node: "none"}})
+		harness.Pad(t, js, &events.ReleaseAcknowledged{Operation: "none", Directory: "none", Node: "none"})
 		shrink(t, js, events.StreamDirectories, 0)
 		shrink(t, js, events.StreamNotifications, 0)
 		if r := east.Run("dir", "create", "vms/more"); r.Code == 0 {

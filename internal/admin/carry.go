@@ -99,7 +99,7 @@ func (p Carry) Apply(ctx context.Context) Carry {
 func (c *Client) createCarried(ctx context.Context, s api.Schedule) error {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle+carryTimeout)
 	defer cancel()
-	request := api.ScheduleCreateRequest{ScheduleRequest: api.ScheduleRequest{Name: s.Name}, Settings: s.ScheduleSettings}
+	request := api.ScheduleCreateRequest{Name: s.Name, Settings: s.ScheduleSettings}
 	// A directory that gets the schedule now may still have snapshots and backups from an earlier schedule of the same
 	// name, which the new schedule could expire.
 	trial := request

@@ -424,7 +424,7 @@ func (c *Client) CheckOldCopies(ctx context.Context, d api.Directory) {
 		if old.Needed != "" {
 			continue
 		}
-		oldCopy := &api.OldCopyRequest{ID: d.ID, DirectoryName: events.DirectoryName{Pool: d.Pool, Path: d.Path}}
+		oldCopy := &api.OldCopyRequest{ID: d.ID, Pool: d.Pool, Path: d.Path}
 		r, err := api.HostReport.At(old.Node, events.ServiceReplayer).Call(ctx, api.ToSite(b.Conn()), api.ReportRequest{OldCopy: oldCopy})
 		if err != nil {
 			r.Needed = "whether it is needed is not known: " + err.Error()

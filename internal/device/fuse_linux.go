@@ -164,7 +164,7 @@ func (f *imageFile) execute(in []byte) {
 		f.transfer(id, offset, length, in[fuseWriteInBytes:])
 	case fuseFsync: // a loop device turns flushes into it, and follows each FUA write with one
 		done := func(errno wire.Errno) { f.reply(id, statusOf(errno)) }
-		f.relay.submit(&request{Request: wire.Request{Command: wire.CmdFlush}, done: done})
+		f.relay.submit(&request{Command: wire.CmdFlush, done: done})
 	case fuseFallocate:
 		offset := order.Uint64(args[8:])
 		length := order.Uint64(args[16:])
@@ -204,8 +204,8 @@ func (f *imageFile) transfer(id, offset uint64, length uint32, data []byte) {
 	const writeOutBytes = 8
 	buffer := f.relay.buffer(fuseOutBytes + max(int(length), writeOutBytes))
 	r := &request{
-		Request: wire.Request{Command: wire.CmdRead, Offset: offset, Length: length},
-		data:    (*buffer)[fuseOutBytes:][:length],
+		Command: wire.CmdRead, Offset: offset, Length: length,
+		data: (*buffer)[fuseOutBytes:][:length],
 	}
 	if copy(r.data, data) > 0 {
 		r.Command = wire.CmdWrite

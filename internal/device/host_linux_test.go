@@ -35,7 +35,7 @@ func deadDevice(t *testing.T) (Host, *record) {
 	t.Cleanup(func() { os.RemoveAll(folder) })
 	r := &record{
 		ID: "NODEVICEHASTHIS", Folder: folder, Links: folder, Identity: deviceproto.Identity{History: "h", Image: 7},
-		Device: Device{Image: "vms/db/disk", Link: filepath.Join(folder, "disk"), Gateway: filepath.Join(folder, "nbd")},
+		Image: "vms/db/disk", Link: filepath.Join(folder, "disk"), Gateway: filepath.Join(folder, "nbd"),
 	}
 	if err := r.save(); err != nil {
 		t.Fatal(err)

@@ -35,7 +35,7 @@ func TestRelayTellsOfItsFailureOnlyByEIO(t *testing.T) {
 	for last, want := range map[wire.Errno]bool{0: false, wire.ENOSPC: false, wire.EIO: true} {
 		told := false
 		y := &relay{pending: map[uint64]*request{}, telling: func() { told = true }}
-		flush := func() { y.submit(&request{Request: wire.Request{Command: wire.CmdFlush}, done: func(wire.Errno) {}}) }
+		flush := func() { y.submit(&request{Command: wire.CmdFlush, done: func(wire.Errno) {}}) }
 		flush()
 		near, far := net.Pipe()
 		var running sync.WaitGroup

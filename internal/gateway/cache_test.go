@@ -40,7 +40,7 @@ func withCrowdedCache(t *testing.T, test func(*cacheRig)) {
 		defer func() { _ = log.close() }() // ends the test
 		l := &link{
 			clientEnv: &clientEnv{timeout: time.Hour, writeback: true, logger: slog.New(slog.DiscardHandler)},
-			log:       log, stage: serving, conn: muteConn(), users: 1, queue: queue{next: 1},
+			log:       log, stage: serving, conn: muteConn(), users: 1, next: 1,
 		}
 		r := &cacheRig{link: l, t: t, image: &Image{link: l, hold: &hold{mode: events.Caching}}}
 		l.cache = cache{leases: []events.ImageID{r.image.hold.Image}, timer: time.AfterFunc(time.Hour, func() { r.locked(l.pump) })}

@@ -286,7 +286,7 @@ func (c *Client) directoryWith(ctx context.Context, name events.DirectoryName, w
 			return nil, errClosed
 		case l == nil || wait.Fired(l.ended):
 			unreported := l.unreportedEviction()
-			state := linkState{Directory: name, AttachState: api.AttachState{Line: randomNumber()}}
+			state := linkState{Directory: name, Line: randomNumber()}
 			l = c.startLink(state, func(l *link) {
 				l.users = 1
 				l.eviction = unreported

@@ -26,7 +26,7 @@ import (
 
 func TestEachChangeOfASitesStateIsLoggedOnce(t *testing.T) {
 	var log strings.Builder
-	s := &site{Site: Site{URL: "nats://u:secret@127.0.0.1:1"}, logger: slog.New(slog.NewTextHandler(&log, nil)), changed: new(wait.Signal)}
+	s := &site{URL: "nats://u:secret@127.0.0.1:1", logger: slog.New(slog.NewTextHandler(&log, nil)), changed: new(wait.Signal)}
 	now, untrusted := time.Now(), fmt.Errorf("%w: %w", nats.ErrTLS, &tls.CertificateVerificationError{Err: errors.New("expired")})
 	for i, step := range []struct {
 		after time.Duration

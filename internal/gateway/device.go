@@ -349,7 +349,7 @@ func (l *link) errMapped(name string) error {
 
 // describe asks the owner for the present state of a hold's image.
 func (l *link) describe(ctx context.Context, h *hold, req clientproto.LookupRequest) (clientproto.Opened, error) {
-	return callJSON[clientproto.Opened](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Lookup}, hold: h}, req)
+	return callJSON[clientproto.Opened](ctx, l, &call{Verb: clientproto.Lookup, hold: h}, req)
 }
 
 // unmap answers [deviceproto.Unmap]: it flushes the writes of the block device whose mapping has the given id, and
@@ -480,7 +480,7 @@ func (s *deviceSession) watch(ctx context.Context) {
 // which names that client if the owner has identified it. Unlike a guest's first write, take does not wait for an idle
 // writer to close the image.
 func (s *deviceSession) take(ctx context.Context) error {
-	c := &call{Call: clientproto.Call{Verb: clientproto.AwaitRight}, hold: s.hold}
+	c := &call{Verb: clientproto.AwaitRight, hold: s.hold}
 	reply, err := callJSON[clientproto.RightReply](ctx, s.link, c, clientproto.RightRequest{Identify: true})
 	if rival := reply.Rival; rival != nil {
 		return &takenError{error: fault.New(fault.Busy, "%s", rival.Refusal), by: deviceproto.Writer{Client: rival.Client, Name: rival.Name}}

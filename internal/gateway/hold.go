@@ -65,7 +65,7 @@ func (l *link) acquire(h *hold) {
 	// Only a gateway, which is the client that tracks losses, keeps waiting while another writer is idle.
 	req := clientproto.RightRequest{Patient: l.losses != nil, Yielded: h.handedOverAt}
 	l.unlock()
-	awaitRight := &call{Call: clientproto.Call{Verb: clientproto.AwaitRight}, hold: h}
+	awaitRight := &call{Verb: clientproto.AwaitRight, hold: h}
 	reply, err := callJSON[clientproto.RightReply](ctx, l, awaitRight, req)
 	if err == nil && !reply.Again { // no other writer is left, so request the right
 		r := new(request)
@@ -178,7 +178,7 @@ func (l *link) repark(h *hold) {
 // owner to close the image. Otherwise keep is the highest mode that the hold may retain, and release asks the owner to
 // lower a higher one. done, which may be nil, receives the result.
 func (l *link) release(h *hold, keep events.HoldMode, done func(error)) {
-	r := &request{waiter: waiter{done: done, since: time.Now()}}
+	r := &request{done: done, since: time.Now()}
 	h.refs--
 	l.users--
 	if h.refs > 0 && h.refs == h.mappings { // only block devices and tethers remain, so keep just what they need

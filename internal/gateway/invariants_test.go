@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"tidemark/internal/proto/clientproto"
-	"tidemark/internal/proto/clienttable"
 )
 
 func TestBrokenInvariantsAreLogged(t *testing.T) {
@@ -14,7 +13,7 @@ func TestBrokenInvariantsAreLogged(t *testing.T) {
 	for want, breakIt := range map[string]func(*link){
 		"a request without an outcome counts as safe": func(l *link) {
 			l.pump()
-			second := clientproto.Done{Outcome: clienttable.Outcome{Number: 2, Version: 1}, Position: 1, Safe: 1}
+			second := clientproto.Done{Number: 2, Version: 1, Position: 1, Safe: 1}
 			if err := l.handleFrame(second.Append(nil)); err != nil {
 				t.Error(err)
 			}
@@ -31,7 +30,7 @@ func TestBrokenInvariantsAreLogged(t *testing.T) {
 		var log strings.Builder
 		l := &link{
 			clientEnv: &clientEnv{logger: slog.New(slog.NewTextHandler(&log, nil))},
-			log:       &frontLog{}, stage: serving, conn: muteConn(), users: 1, queue: queue{next: 1},
+			log:       &frontLog{}, stage: serving, conn: muteConn(), users: 1, next: 1,
 		}
 		for range 2 {
 			r := &request{entry: numbered(1), cached: true}

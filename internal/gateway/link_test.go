@@ -26,9 +26,9 @@ func TestRequestsWaitOnlyForStarvedCallsThatWillBeAnswered(t *testing.T) {
 		"a read":                        {call{Call: read, hold: &hold{}}, true},
 		"a read of what they write":     {call{Call: read, hold: &hold{}, after: number}, false},
 		"a read of an image in error":   {call{Call: read, hold: &hold{err: errors.New("evicted")}}, false},
-		"a flush":                       {call{Call: clientproto.Call{Verb: clientproto.Flush}, hold: &hold{}}, true},
-		"a lookup":                      {call{Call: clientproto.Call{Verb: clientproto.Lookup}}, true},
-		"a claim, which is for a write": {call{Call: clientproto.Call{Verb: clientproto.AwaitRight}, hold: &hold{}}, false},
+		"a flush":                       {call{Verb: clientproto.Flush, hold: &hold{}}, true},
+		"a lookup":                      {call{Verb: clientproto.Lookup}, true},
+		"a claim, which is for a write": {call{Verb: clientproto.AwaitRight, hold: &hold{}}, false},
 	} {
 		waiting := calls{all: []*call{&c.call}}
 		if waiting.prioritize(); waiting.mustGoFirst(number) != c.waits {
@@ -52,7 +52,7 @@ func TestRequestsWaitForStarvedFlushesOnlyBriefly(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				l := &link{stage: serving, conn: new(transport.Conn), users: 1}
 				for range c.flushes {
-					l.calls.all = append(l.calls.all, &call{Call: clientproto.Call{Verb: clientproto.Flush}, hold: &hold{}, waiter: waiter{done: func(error) {}}})
+					l.calls.all = append(l.calls.all, &call{Verb: clientproto.Flush, hold: &hold{}, done: func(error) {}})
 				}
 				l.sendCalls()
 				time.Sleep(time.Hour)
@@ -80,9 +80,9 @@ func TestCachedWriteWithoutRoomLetsReadsGoFirst(t *testing.T) {
 	cached.entry.Request.Number = 7
 	l := &link{
 		clientEnv: &clientEnv{timeout: time.Minute, logger: slog.New(slog.DiscardHandler)},
-		queue:     queue{requests: []*request{cached}, sent: 1},
-		calls:     calls{all: []*call{{Call: clientproto.Call{Verb: clientproto.Read}, hold: &hold{}}}},
-		outage:    outage{since: time.Now().Add(-time.Hour)},
+		requests:  []*request{cached}, sent: 1,
+		calls:  calls{all: []*call{{Verb: clientproto.Read, hold: &hold{}}}},
+		outage: outage{since: time.Now().Add(-time.Hour)},
 	}
 	if l.handleFailed(clientproto.Failed{Number: 7, Err: fault.New(fault.NoSpace, "full")}, nil) == nil || cached.retired {
 		t.Error("the write is given up")
@@ -118,7 +118,7 @@ func TestFlushWaitsForTheCachedWritesOfOtherImages(t *testing.T) {
 	defer func() { _ = log.close() }() // ends the test
 	written := &hold{mode: events.Caching}
 	l := &link{
-		clientEnv: &clientEnv{timeout: time.Minute}, log: log, queue: queue{next: 7},
+		clientEnv: &clientEnv{timeout: time.Minute}, log: log, next: 7,
 		cache: cache{leases: []events.ImageID{written.Image}, timer: time.NewTimer(time.Hour)},
 	}
 	answered := false

@@ -207,7 +207,7 @@ func (l *link) commitUnlogged(requests []*request) {
 		case err != nil && l.losses != nil && r.hold.hasGuest():
 			l.answer(&r.waiter, fault.New(fault.NoSpace, "the gateway cannot record the write in %s: %w", l.data, err))
 		default: // a flush takes over the waiter
-			l.calls.all = append(l.calls.all, &call{waiter: r.waiter, Call: clientproto.Call{Verb: clientproto.Flush}, hold: r.hold})
+			l.calls.all = append(l.calls.all, &call{waiter: r.waiter, Verb: clientproto.Flush, hold: r.hold})
 			r.done = nil
 		}
 	}

@@ -299,7 +299,7 @@ func (l *link) beginLeaving() {
 	l.stage = leaving
 	l.log = nil
 	stop := func(error) { l.stop(errLeft) }
-	l.calls.all = append(l.calls.all, &call{Call: clientproto.Call{Verb: clientproto.Leave}, waiter: waiter{done: stop}})
+	l.calls.all = append(l.calls.all, &call{Verb: clientproto.Leave, done: stop})
 }
 
 // seenMax bounds the objects listed in one recovery call. With more, the client is assumed to have read lost data.
@@ -330,8 +330,8 @@ func (l *link) queueRecovered() {
 	}
 
 	c := &call{
-		Call:   clientproto.Call{Verb: clientproto.Recovered, Body: asJSON(recovery)(nil)},
-		waiter: waiter{done: func(error) {}}, // a call without done counts as canceled
+		Verb: clientproto.Recovered, Body: asJSON(recovery)(nil),
+		done: func(error) {}, // a call without done counts as canceled
 	}
 	c.onAnswer = func(a clientproto.Answer) error {
 		var result clientproto.RecoveryResult

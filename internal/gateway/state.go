@@ -204,8 +204,8 @@ func (env *clientEnv) storeHistory(name events.DirectoryName, s api.AttachState,
 	}
 
 	all[s.History] = history{
-		AttachState: api.AttachState{History: s.History, Promotion: s.Promotion, Reign: s.Reign, Seen: s.Seen},
-		Written:     written,
+		History: s.History, Promotion: s.Promotion, Reign: s.Reign, Seen: s.Seen,
+		Written: written,
 	}
 	file := env.historiesFile(name)
 	if before.History == "" { // the folder may not exist yet

@@ -91,7 +91,7 @@ func TestAutostartThatIsRefusedAfterARollbackIsACondition(t *testing.T) {
 		a.refuses(fault.Busy, operation)
 		d, err := parseDomain(a.xml)
 		a.must(err)
-		found := (&repeater{hook: *a.hook()}).round(t.Context(), Host{}, []watched{{defined: defined{domain: d}, live: d}})
+		found := (&repeater{hook: *a.hook()}).round(t.Context(), Host{}, []watched{{domain: d, live: d}})
 		if len(found) != 1 || found[0].Kind != condition.GuestNotStarted || !strings.Contains(found[0].Detail, detail) {
 			t.Fatalf("%s: %+v", operation, found)
 		}

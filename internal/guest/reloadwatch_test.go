@@ -14,7 +14,7 @@ func TestGuestThatAReloadHasLeftOffIsReported(t *testing.T) {
 	w := &reloadWatch{files: host.files, now: func() time.Time { return now }}
 	web := runningWeb(t, "", "")
 	reportedInAMinute := func(state hypervisor.State) bool {
-		domains := []watched{{defined: defined{domain: web, state: state}, live: web}}
+		domains := []watched{{domain: web, state: state, live: web}}
 		if first := w.round(t.Context(), Host{}, domains); first != nil {
 			t.Errorf("a guest that is %s is reported at once", state)
 		}

@@ -95,8 +95,8 @@ func (d directory) ReadAt(ctx context.Context, p []byte, off uint64) error {
 	// not tried first, because a drill's key may not send it.
 	for piece := range slices.Chunk(p, api.ContentReadMax) {
 		data, err := api.ReadContent(ctx, d, api.ContentRequest{
-			ContentName: api.ContentName{Image: record.ImageName},
-			ByteRange:   api.ByteRange{Offset: off, Length: uint64(len(piece))},
+			Image:  record.ImageName,
+			Offset: off, Length: uint64(len(piece)),
 		})
 		if err != nil {
 			return err

@@ -21,7 +21,7 @@ func TestTheWatcherRemembersAGuestWithoutItsLabel(t *testing.T) {
 	labelled := bare
 	labelled.Metadata.Label = Label{Directory: "vms/web", UUID: "u"}
 	running := func(next, live domain) []watched {
-		return []watched{{defined: defined{domain: next, state: hypervisor.Running}, live: live}}
+		return []watched{{domain: next, state: hypervisor.Running, live: live}}
 	}
 	for i, step := range []struct {
 		domains []watched

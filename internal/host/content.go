@@ -137,7 +137,7 @@ func (c Contents) readGuest(ctx context.Context, r api.ByteRange) (api.GuestData
 	if r.Length > api.GuestBytesMax {
 		return out, fault.New(fault.Usage, "a read takes 1 to %d bytes, not %d", api.GuestBytesMax, r.Length)
 	}
-	request := api.ContentRequest{ContentName: api.ContentName{Image: api.GuestImage}, ByteRange: r}
+	request := api.ContentRequest{Image: api.GuestImage, ByteRange: r}
 	err := c.read(ctx, request, func(data []byte) error {
 		out.Data = data
 		return nil

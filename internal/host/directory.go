@@ -109,7 +109,7 @@ func (d *Directory) Position(role events.Role, committed events.Mark) events.Pos
 func (d *Directory) Status(role events.Role) api.Status {
 	return api.Status{
 		ID: d.ID, Name: d.Name.String(), Node: d.Service.Node.Name, Role: role, Durability: d.Service.Durability, Followers: []api.Follower{},
-		Damage: api.Damage{BadBlocks: d.BadBlocks(nil)}, DrillPlan: d.clonedFrom.DrillPlan(), Now: events.InstantOf(time.Now()),
+		BadBlocks: d.BadBlocks(nil), DrillPlan: d.clonedFrom.DrillPlan(), Now: events.InstantOf(time.Now()),
 		Guest: d.Guests.Status(guests.Stored{}, role, time.Now()),
 	}
 }

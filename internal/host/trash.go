@@ -363,7 +363,7 @@ func (c *Conflicts) exportTrash(name events.ImageName) (nbd.Device, error) {
 		return nil, fault.New(fault.NotFound, "there is no image %q", name)
 	}
 	return ReadOnlyExport{
-		View:  View{Name: name.String(), Content: t.Content, Repairs: t.repairs, ReadOnly: true, Gone: t.Content.Removed()},
+		Name: name.String(), Content: t.Content, Repairs: t.repairs, ReadOnly: true, Gone: t.Content.Removed(),
 		close: func() {},
 	}, nil
 }

@@ -40,7 +40,7 @@ func TestJobsEndWithTheOpening(t *testing.T) {
 		}
 		send := func(image string, verb events.JobVerb, want events.JobState) {
 			t.Helper()
-			_, err := table.control(t.Context(), api.JobVerbRequest{JobRequest: api.JobRequest{Image: image}, Verb: verb})
+			_, err := table.control(t.Context(), api.JobVerbRequest{Image: image, Verb: verb})
 			synctest.Wait()
 			if j, _ := table.Wait(t.Context(), api.JobRequest{ID: image}, func(rpc.Progress) {}); err != nil || j.State != want {
 				t.Errorf("after %s: %+v, %v", verb, j, err)

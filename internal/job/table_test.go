@@ -4,15 +4,14 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/proto/api"
 )
 
 func TestPreferredJob(t *testing.T) {
 	var (
-		verified  = row{Job: api.Job{ID: "verified", Type: events.JobVerify, State: events.JobIsConcluded}}
-		verifying = row{Job: api.Job{ID: "verifying", Type: events.JobVerify, State: events.JobIsRunning}}
-		scrubbed  = row{Job: api.Job{ID: "scrubbed", Type: events.JobScrub, State: events.JobIsConcluded}}
-		automatic = row{Job: api.Job{ID: "automatic", Type: events.JobScrub, State: events.JobIsRunning, Automatic: true}}
+		verified  = row{ID: "verified", Type: events.JobVerify, State: events.JobIsConcluded}
+		verifying = row{ID: "verifying", Type: events.JobVerify, State: events.JobIsRunning}
+		scrubbed  = row{ID: "scrubbed", Type: events.JobScrub, State: events.JobIsConcluded}
+		automatic = row{ID: "automatic", Type: events.JobScrub, State: events.JobIsRunning, Automatic: true}
 	)
 	for want, all := range map[string][]row{
 		"verifying": {verifying, scrubbed, automatic},

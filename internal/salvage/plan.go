@@ -83,7 +83,7 @@ func (s *source) planSnapshot(img *store.Image, name events.ImageName) (*plan, e
 	}
 	info := snapshot.Info()
 	p := &plan{
-		Image:      Image{Size: info.Size, Position: info.Position, Time: info.Created},
+		Size: info.Size, Position: info.Position, Time: info.Created,
 		from:       s,
 		view:       store.View{Image: img.ID(), Snapshot: info.ID},
 		objectSize: img.ObjectSize(),
@@ -115,7 +115,7 @@ func (s *source) planImage(named *store.Image, o Options) (*plan, error) {
 	img := named.Shown() // the image itself or, while an active commit is ready, the clone whose content it shows
 	checkpoint := s.store.Applied()
 	p := &plan{
-		Image:      Image{Size: img.Size(), Position: s.end.Position, Time: s.endTime},
+		Size: img.Size(), Position: s.end.Position, Time: s.endTime,
 		from:       s,
 		view:       store.View{Image: img.ID()},
 		objectSize: img.ObjectSize(),

@@ -314,7 +314,7 @@ func (d *draft) results() []located {
 	}
 	for block := range holes.All() {
 		sum := placeCRC(d.first+block, zeroesCRC)
-		all = append(all, located{examined: examined{block: block, state: BlockHole, stored: sum, actual: sum}})
+		all = append(all, located{block: block, state: BlockHole, stored: sum, actual: sum})
 	}
 	slices.SortFunc(all, func(a, b located) int { return cmp.Compare(a.block, b.block) })
 	return all

@@ -218,14 +218,14 @@ func (c *layoutCopy) addReferences(cat *catalogue, copies map[*layer]*layerCopy)
 	byName := func(a, b *Image) int { return cmp.Compare(a.names[0], b.names[0]) }
 	for _, img := range slices.SortedFunc(maps.Values(cat.images), byName) {
 		whole := plannedRemoval{
-			Removal: Removal{Use: ForImage, Image: img.id, Name: img.names[0]},
-			layers:  refer(img.active, ForImage),
+			Use: ForImage, Image: img.id, Name: img.names[0],
+			layers: refer(img.active, ForImage),
 		}
 		var snapshots []plannedRemoval
 		for _, s := range img.snapshots {
 			one := plannedRemoval{
-				Removal: Removal{Use: ForSnapshot, Image: img.id, Name: whole.Name, Snapshot: s.name, Clones: clones[s]},
-				layers:  refer(s.layer, ForSnapshot),
+				Use: ForSnapshot, Image: img.id, Name: whole.Name, Snapshot: s.name, Clones: clones[s],
+				layers: refer(s.layer, ForSnapshot),
 			}
 			if one.Clones > 0 { // it cannot be removed, so it frees nothing
 				one.layers = nil
@@ -242,7 +242,7 @@ func (c *layoutCopy) addReferences(cat *catalogue, copies map[*layer]*layerCopy)
 	}
 
 	for _, point := range cat.restorePoints.points {
-		mark := plannedRemoval{Removal: Removal{Use: ForMark, Name: point.Name}}
+		mark := plannedRemoval{Use: ForMark, Name: point.Name}
 		if point.Name == "" {
 			mark.Use = ForRestorePoint
 		}
@@ -256,8 +256,8 @@ func (c *layoutCopy) addReferences(cat *catalogue, copies map[*layer]*layerCopy)
 
 	for _, t := range cat.trash.images {
 		c.removals = append(c.removals, plannedRemoval{
-			Removal: Removal{Use: ForTrash, Image: t.Image.ID, Name: t.Image.Name, Removed: t.At},
-			layers:  refer(t.Content.layer, ForTrash),
+			Use: ForTrash, Image: t.Image.ID, Name: t.Image.Name, Removed: t.At,
+			layers: refer(t.Content.layer, ForTrash),
 		})
 	}
 }

@@ -168,7 +168,7 @@ func (st *Store) BecomeVault(keep time.Duration, now events.Instant) error {
 	if err := st.CheckIntact(); err != nil {
 		return err
 	}
-	v := &Vault{store: st, vaultRecord: vaultRecord{Keep: keep, Credits: creditsMax, Changed: now}}
+	v := &Vault{store: st, Keep: keep, Credits: creditsMax, Changed: now}
 	return v.change(func() {
 		st.setVault(v)
 		for _, point := range st.restorePoints.points {

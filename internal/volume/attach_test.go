@@ -34,7 +34,7 @@ func (m *lossyMapper) Unmap(context.Context, string) error {
 }
 
 func TestReplacingADeviceKeepsItsLoss(t *testing.T) {
-	h, v := Host{Devices: &lossyMapper{}}, found{Volume: Volume{ID: "docker/volumes/db/disk"}}
+	h, v := Host{Devices: &lossyMapper{}}, found{ID: "docker/volumes/db/disk"}
 	if path, err := h.attach(t.Context(), v, false); err == nil {
 		t.Errorf("it attaches the failed device %q", path)
 	}
@@ -62,7 +62,7 @@ func TestPausedDeviceIsNotProbed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for pause, want := range map[time.Duration]fault.Code{time.Second: "", time.Hour: fault.NotReady} {
 			h := Host{Devices: pausedMapper{until: time.Now().Add(pause)}}
-			d, err := h.awaitDevice(t.Context(), found{Volume: Volume{ID: "docker/volumes/db/disk"}}, 0)
+			d, err := h.awaitDevice(t.Context(), found{ID: "docker/volumes/db/disk"}, 0)
 			if fault.CodeOf(err) != want || err == nil && d.State != device.Connected {
 				t.Errorf("in a pause of %v it returns a device that is %s (%v)", pause, d.State, err)
 			}

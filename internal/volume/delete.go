@@ -333,7 +333,7 @@ func (d directory) endCloning(ctx context.Context, image string) error {
 		return nil
 	}
 
-	err = api.JobControl.Do(ctx, d, api.JobVerbRequest{JobRequest: api.JobRequest{Image: draft}, Verb: events.JobCancel})
+	err = api.JobControl.Do(ctx, d, api.JobVerbRequest{Image: draft, Verb: events.JobCancel})
 	jobHasEnded := fault.CodeOf(err) == fault.NotFound || fault.CodeOf(err) == fault.Busy
 	if err != nil && !jobHasEnded {
 		return err

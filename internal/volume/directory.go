@@ -125,7 +125,7 @@ func (d directory) snapshots(ctx context.Context, image string) ([]api.Snapshot,
 }
 
 func (d directory) takeSnapshot(ctx context.Context, image, name string) error {
-	req := api.SnapCreateRequest{SnapRequest: api.SnapRequest{Image: image, Snapshot: name}}
+	req := api.SnapCreateRequest{Image: image, Snapshot: name}
 	return fault.Ignore(fault.Exists, api.SnapCreate.Do(ctx, d, req))
 }
 
@@ -150,7 +150,7 @@ func (d directory) read(ctx context.Context, name api.ContentName, bytes uint64)
 	return repeat(ctx, func() ([]byte, error) {
 		attempt, cancel := context.WithTimeout(ctx, readTimeout)
 		defer cancel()
-		req := api.ContentRequest{ContentName: name, ByteRange: api.ByteRange{Length: bytes}}
+		req := api.ContentRequest{ContentName: name, Length: bytes}
 		data, err := api.ReadContent(attempt, api.ToHost(d.nc, d.id), req)
 		switch {
 		case err == nil:

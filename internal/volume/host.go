@@ -371,7 +371,7 @@ func (v found) recordTime(ctx context.Context, key string) error {
 func (v found) hasNoData(ctx context.Context) (bool, error) {
 	for next := uint64(0); next < v.Size; {
 		rest := api.ByteRange{Offset: next, Length: v.Size - next}
-		req := api.ContentRequest{ContentName: api.ContentName{Image: handle(v.image)}, ByteRange: rest}
+		req := api.ContentRequest{Image: handle(v.image), ByteRange: rest}
 		m, err := api.ContentMap.Call(ctx, v.dir, req)
 		if err != nil {
 			return false, err

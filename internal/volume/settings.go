@@ -51,7 +51,7 @@ func (d directory) setSchedule(ctx context.Context, settings events.ScheduleSett
 		return nil
 	}
 	return api.ScheduleCreate.Do(ctx, d, api.ScheduleCreateRequest{
-		ScheduleRequest: api.ScheduleRequest{Name: scheduleName}, Settings: settings, Replace: true,
+		Name: scheduleName, Settings: settings, Replace: true,
 	})
 }
 

@@ -40,7 +40,7 @@ type foundSnapshot struct {
 func (v found) describeSnapshot(s api.Snapshot) foundSnapshot {
 	id := SnapshotID(string(v.ID) + "@" + s.Snapshot)
 	return foundSnapshot{
-		Snapshot: Snapshot{ID: id, Volume: v.ID, Name: s.Snapshot, Size: s.Size, Created: s.Created.Time()},
+		ID: id, Volume: v.ID, Name: s.Snapshot, Size: s.Size, Created: s.Created.Time(),
 		of:       v,
 		uuid:     s.UUID,
 		position: s.Position,

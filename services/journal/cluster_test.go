@@ -202,7 +202,7 @@ func TestMasterWithoutFilesCreatesNothing(t *testing.T) {
 	release(t, r.s, r.d, false)
 	next := nodeRig(t, r.at, "n2", hasty)
 	_, err := next.s.Acquire(t.Context(), &events.AcquireRequested{
-		Assignment: events.Assignment{Directory: r.d.dir.ID, Role: events.Master, Epoch: 2}, Pool: "vms", Path: "/prod",
+		Directory: r.d.dir.ID, Role: events.Master, Epoch: 2, Pool: "vms", Path: "/prod",
 	})
 	demandCode(t, fault.NotReady, err)
 	if got := next.report(r.d.dir.ID).Condition; got != events.CopyAbsent {
@@ -414,7 +414,7 @@ func takeOverFromWriter(t *testing.T, old, next *sitetest.Site) {
 	const blocks = 64
 	a, b := nodeRig(t, old, "n2", unhurried), nodeRig(t, next, "n3", unhurried)
 	request := &events.AcquireRequested{
-		Assignment: events.Assignment{Directory: "00112233aabbccee", Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/busy",
+		Directory: "00112233aabbccee", Role: events.Master, Epoch: 1, Pool: "vms", Path: "/busy",
 	}
 	wantNil(t, second(a.s.Acquire(t.Context(), request)))
 	create(t, a.s.directories.Get(request.Directory), "disk0", blocks*512)

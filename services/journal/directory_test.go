@@ -88,7 +88,7 @@ func TestOperationKeepsTheDirectoryUntilItIsApplied(t *testing.T) {
 func release(t testing.TB, s *Service, d *directory, demote bool) {
 	t.Helper()
 	_, quiesced, err := s.Release(t.Context(), &events.ReleaseRequested{
-		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master}, Pool: "vms", Path: "/prod", Demote: demote,
+		Directory: d.dir.ID, Role: events.Master, Pool: "vms", Path: "/prod", Demote: demote,
 	})
 	if err != nil || !quiesced {
 		t.Fatalf("release: quiesced %v, %v", quiesced, err)
@@ -120,7 +120,7 @@ func TestDemotedDirectoryIsNotOpened(t *testing.T) {
 	release(t, s, d, true)
 	release(t, s, d, true) // again, as after a lost answer
 	r := &events.AcquireRequested{
-		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master, Epoch: 2}, Pool: "vms", Path: "/prod",
+		Directory: d.dir.ID, Role: events.Master, Epoch: 2, Pool: "vms", Path: "/prod",
 	}
 	if _, err := s.Acquire(t.Context(), r); fault.CodeOf(err) != fault.NotPrimary {
 		t.Fatalf("acquire what was demoted: %v", err)
@@ -143,7 +143,7 @@ func TestRefusedPromotionStaysRefused(t *testing.T) {
 	create(t, d, "disk0", 8<<20)
 	release(t, s, d, false)
 	d = s.start(&events.AcquireRequested{
-		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master, Epoch: 2}, Pool: "vms", Path: "/prod",
+		Directory: d.dir.ID, Role: events.Master, Epoch: 2, Pool: "vms", Path: "/prod",
 		Promote: events.TagPromoted, // although it was never demoted
 	})
 	sitetest.Eventually(t, "the promotion is refused three times", func() bool { return failed.n.Load() >= 3 })
@@ -205,7 +205,7 @@ func TestBrimfulJournalServesItsFollowers(t *testing.T) {
 
 	s, _ = start(t, at)
 	d = s.start(&events.AcquireRequested{
-		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod",
+		Directory: d.dir.ID, Role: events.Master, Epoch: 1, Pool: "vms", Path: "/prod",
 	})
 	request := api.SyncBeginRequest{Follower: "east.other", Site: at.Node.Site.UUID}
 	sitetest.Eventually(t, "a follower is answered", func() bool {
@@ -274,7 +274,7 @@ func TestOnlyWhatIsEmptyIsRemoved(t *testing.T) {
 	remove := func() error {
 		t.Helper()
 		_, quiesced, err := s.Release(t.Context(), &events.ReleaseRequested{
-			Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master}, Pool: "vms", Path: "/prod", Remove: true, IfEmpty: true,
+			Directory: d.dir.ID, Role: events.Master, Pool: "vms", Path: "/prod", Remove: true, IfEmpty: true,
 		})
 		if (err == nil) != quiesced {
 			t.Errorf("quiesced %v, %v", quiesced, err)

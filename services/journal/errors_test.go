@@ -66,8 +66,8 @@ func startOn(t *testing.T, at *sitetest.Site, b *breakable) (*Service, func()) {
 
 func asMaster() *events.AcquireRequested {
 	return &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "1", Directory: "00112233aabbccdd", Role: events.Master, Epoch: 1},
-		Pool:       "vms", Path: "/prod",
+		Operation: "1", Directory: "00112233aabbccdd", Role: events.Master, Epoch: 1,
+		Pool: "vms", Path: "/prod",
 	}
 }
 
@@ -190,7 +190,7 @@ func TestSyncFails(t *testing.T) {
 	}
 	<-dev.Ended()
 	_, _, err := s.Release(t.Context(), &events.ReleaseRequested{
-		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master}, Pool: "vms", Path: "/prod",
+		Directory: d.dir.ID, Role: events.Master, Pool: "vms", Path: "/prod",
 	})
 	if state, _ := d.stateAndError(); state != Closed {
 		t.Errorf("after the release (%v) it is %s", err, state)
@@ -219,7 +219,7 @@ func TestStopFails(t *testing.T) {
 	syncer.bad.Store(true) // logged, and not safe yet: the close has to make it so
 	held.gate.Unlock()
 	_, quiesced, err := s.Release(t.Context(), &events.ReleaseRequested{
-		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master}, Pool: "vms", Path: "/prod",
+		Directory: d.dir.ID, Role: events.Master, Pool: "vms", Path: "/prod",
 	})
 	if err == nil || quiesced {
 		t.Errorf("a close that made nothing safe: quiesced %v, %v", quiesced, err)

@@ -19,7 +19,7 @@ import (
 
 // Exports returns the images of the directories that this node owns.
 func (s *Service) Exports() nbd.Exports {
-	return exports{Exports: host.Exports[*directory]{Hosted: s.directories.All}, expects: s.expects, timeout: s.deps.Timeouts.Acquire}
+	return exports{Hosted: s.directories.All, expects: s.expects, timeout: s.deps.Timeouts.Acquire}
 }
 
 // Directory implements [host.Hosted].

@@ -40,7 +40,7 @@ func TestFencedOwner(t *testing.T) {
 	}
 	end := logEnd(t, at, d)
 	r := &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "2", Directory: d.dir.ID, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod",
+		Operation: "2", Directory: d.dir.ID, Role: events.Master, Epoch: 1, Pool: "vms", Path: "/prod",
 	}
 	if _, err := s.Acquire(t.Context(), r); fault.CodeOf(err) != fault.Fenced {
 		t.Errorf("acquired in a fenced epoch: %v", err)

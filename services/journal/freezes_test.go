@@ -72,7 +72,7 @@ func refusing(context.Context, []string, func(), <-chan struct{}) error {
 }
 
 func frozenSnapshot(image, name string) api.SnapCreateRequest {
-	return api.SnapCreateRequest{SnapRequest: api.SnapRequest{Image: image, Snapshot: name}, Freeze: true}
+	return api.SnapCreateRequest{Image: image, Snapshot: name, Freeze: true}
 }
 
 // lists demands the directory's snapshots. A star follows those that are frozen.

@@ -108,7 +108,7 @@ func (h *hindrances) recordAnswer(site string, err error) {
 	case rpc.IsNoResponder(err):
 		kind = api.HindranceUnhosted
 	}
-	h.setFound(site, datedHindrance{Hindrance: api.Hindrance{Kind: kind}, at: time.Now()})
+	h.setFound(site, datedHindrance{Kind: kind, at: time.Now()})
 }
 
 // explain answers [api.SyncExplain], with which a replica reports its hindrance, and records the report. The request

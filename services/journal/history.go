@@ -166,7 +166,7 @@ func (o *historyOperations) mark(ctx context.Context, r api.MarkRequest) (api.Na
 		}
 		return events.RestorePointSet{Name: r.Name}, confusable.Check(r.Name, slices.Values(names))
 	})
-	return api.NamedPoint{Name: r.Name, ResolvedPoint: api.ResolvedPoint{Time: out.At, Position: out.Position}}, err
+	return api.NamedPoint{Name: r.Name, Time: out.At, Position: out.Position}, err
 }
 
 func (o *historyOperations) unmark(ctx context.Context, r api.MarkRequest) error {

@@ -136,7 +136,7 @@ func TestHistoryMakesNoSplitBrain(t *testing.T) {
 		return events.Mark{Position: events.At(2, entry), Time: events.InstantOf(now.Add(-ago))}
 	}
 	opened, written := logged(0, 0), logged(9, 0)
-	lag := []api.Replica{{State: api.ReplicaSilent, Lag: api.Lag{Entries: 3, SilentFor: 60}}}
+	lag := []api.Replica{{State: api.ReplicaSilent, Entries: 3, SilentFor: 60}}
 	unseen := []api.Replica{{State: api.ReplicaSilent, NeverSeen: true, Lag: lag[0].Lag}}
 	for name, c := range map[string]struct {
 		head     events.Mark
@@ -144,7 +144,7 @@ func TestHistoryMakesNoSplitBrain(t *testing.T) {
 		want     bool
 	}{
 		"no replica":                 {opened, nil, false},
-		"restarted, none heard yet":  {opened, []api.Replica{{State: api.ReplicaAwaited, Lag: api.Lag{Entries: 3}}}, true},
+		"restarted, none heard yet":  {opened, []api.Replica{{State: api.ReplicaAwaited, Entries: 3}}, true},
 		"cut off with nothing new":   {written, []api.Replica{{State: api.ReplicaSilent}}, true},
 		"cut off, and clients write": {written, lag, false},
 		"cut off before it reported": {logged(9, 58*time.Second), lag, true},

@@ -218,7 +218,7 @@ func (r *jobRig) info(job api.Job) api.Job {
 }
 
 func verb(job api.Job, v events.JobVerb) api.JobVerbRequest {
-	return api.JobVerbRequest{JobRequest: api.JobRequest{ID: job.ID}, Verb: v}
+	return api.JobVerbRequest{ID: job.ID, Verb: v}
 }
 
 // say says a verb to a job; limit lifts its limit.

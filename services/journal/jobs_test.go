@@ -58,7 +58,7 @@ func TestCommitsThatAreRefused(t *testing.T) {
 		{api.CommitRequest{Image: "single", Active: true}, fault.Usage, "no backing layer"},
 		{api.CommitRequest{Image: "disk0", Top: "base"}, fault.Usage, "no backing layer"},
 		{api.CommitRequest{Image: "disk0", Top: "top"}, fault.Busy, "base, mid would go: say --delete"},
-		{api.CommitRequest{Image: "clone", Active: true, Pacing: api.Pacing{OnError: "ignore"}}, fault.Usage, "no error policy"},
+		{api.CommitRequest{Image: "clone", Active: true, OnError: "ignore"}, fault.Usage, "no error policy"},
 	} {
 		r.refused(c.code, c.text, api.ImageCommit, c.request)
 	}
@@ -149,7 +149,7 @@ func TestJobRefusesWhatWouldChangeItsPlan(t *testing.T) {
 	r := newJobRig(t)
 	r.chain()
 	create(t, r.d, "other", piece)
-	request := api.CommitRequest{Image: "disk0", Top: "top", Delete: true, Pacing: api.Pacing{Bandwidth: crawl}}
+	request := api.CommitRequest{Image: "disk0", Top: "top", Delete: true, Bandwidth: crawl}
 	job := r.runs(r.begin(api.ImageCommit, request))
 	const refusal = "job commit of vms/prod/disk0 in state running cannot take "
 	r.refused(fault.Busy, refusal+"commit", api.ImageCommit, request)
@@ -237,12 +237,12 @@ func TestEachStateRefusesInOneShape(t *testing.T) {
 	tier.Medium(t)
 	r := newJobRig(t)
 	r.family()
-	job := r.runs(r.begin(api.ImagePull, api.PullRequest{Image: "clone", Pacing: api.Pacing{Bandwidth: crawl}}))
+	job := r.runs(r.begin(api.ImagePull, api.PullRequest{Image: "clone", Bandwidth: crawl}))
 	r.refusesByTable(job, events.JobIsRunning)
 	r.refusesByTable(r.say(job, events.JobPause), events.JobIsPaused)
 	r.refusesByTable(r.ends(r.say(job, events.JobCancel), events.JobCancelled), events.JobIsConcluded)
 
-	job = r.ready(api.CommitRequest{Delete: true, Pacing: api.Pacing{Bandwidth: crawl}})
+	job = r.ready(api.CommitRequest{Delete: true, Bandwidth: crawl})
 	r.refusesByTable(job, events.JobIsReady)
 	r.refusesByTable(r.say(job, events.JobPause), events.JobIsStandby)
 	r.refusesByTable(r.say(job, events.JobLimit), events.JobIsStandby)
@@ -261,7 +261,7 @@ func TestEachStateRefusesInOneShape(t *testing.T) {
 		}
 		return nil
 	})
-	job = r.reaches(r.begin(api.PastRestore, api.RestoreRequest{At: api.PointInTime{Mark: "m"}, Pacing: api.Pacing{OnError: events.OnErrorStop}}), events.JobIsPaused)
+	job = r.reaches(r.begin(api.PastRestore, api.RestoreRequest{At: api.PointInTime{Mark: "m"}, OnError: events.OnErrorStop}), events.JobIsPaused)
 	r.refusesByTable(r.say(job, events.JobCancel), events.JobIsAborting)
 	r.repair()
 	r.ends(job, events.JobCancelled)

@@ -292,7 +292,7 @@ func TestLostTailIsNoted(t *testing.T) {
 	}
 	recorded := lifecycleEvents(t, at)
 	s, _ = start(t, at)
-	s.start(&events.AcquireRequested{Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod"})
+	s.start(&events.AcquireRequested{Directory: d.dir.ID, Role: events.Master, Epoch: 1, Pool: "vms", Path: "/prod"})
 	sitetest.Eventually(t, "noted", func() bool { return len(recorded(events.LostTail)) > 0 })
 	got := recorded(events.LostTail)[0]
 	for _, part := range []string{lost.String(), "is empty", "journal reset --keep east vms/prod"} {
@@ -315,7 +315,7 @@ func TestLostTailIsGivenUp(t *testing.T) {
 	}
 	for _, lost := range []bool{true, false} { // a journal that was reset is an ordinary one
 		s, stop = start(t, at)
-		d = s.start(&events.AcquireRequested{Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod"})
+		d = s.start(&events.AcquireRequested{Directory: d.dir.ID, Role: events.Master, Epoch: 1, Pool: "vms", Path: "/prod"})
 		sitetest.Eventually(t, "reset or open", func() bool {
 			if state, _ := d.stateAndError(); state == Ready {
 				return true
@@ -352,7 +352,7 @@ func TestLostTailIsGivenUpBeforeAKill(t *testing.T) {
 			t.Fatal(err)
 		}
 		s, stop = start(t, at)
-		again := &events.AcquireRequested{Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod"}
+		again := &events.AcquireRequested{Directory: d.dir.ID, Role: events.Master, Epoch: 1, Pool: "vms", Path: "/prod"}
 		if _, err := newDirectory(s, again).giveUpJournal(t.Context(), false); err != nil {
 			t.Fatal(err)
 		}
@@ -461,7 +461,7 @@ func TestJournalIsStretched(t *testing.T) {
 		{"away, and the journal is not full", limits, followerLag{bytes: 1000, idle: time.Hour}, false},
 		{"waited for without end", LagLimits{Age: day}, followerLag{bytes: 1 << 60, idle: time.Hour}, false},
 		{"never disconnected", limits, followerLag{bytes: 5000, idle: time.Hour, neverDisconnect: true}, false},
-		{"not waited for", limits, followerLag{PositionCommitted: events.PositionCommitted{State: events.ClientDisconnected}, bytes: 5000, idle: time.Hour}, false},
+		{"not waited for", limits, followerLag{State: events.ClientDisconnected, bytes: 5000, idle: time.Hour}, false},
 	} {
 		if got := c.limits.stretches(c.follower); got != c.want {
 			t.Errorf("%s: %v", c.name, got)

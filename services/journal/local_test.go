@@ -208,7 +208,7 @@ func TestOldLocalFilesAreNotTakenForTheContent(t *testing.T) {
 
 	s, _ = start(t, at)
 	_, err := s.Acquire(t.Context(), &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "2", Directory: d.dir.ID, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod",
+		Operation: "2", Directory: d.dir.ID, Role: events.Master, Epoch: 1, Pool: "vms", Path: "/prod",
 	})
 	demandCode(t, fault.NotReady, err)
 	if known, _ := s.stranded.abandon(t.Context(), d.dir.ID); !known {
@@ -236,7 +236,7 @@ func TestPromotionDropsStaleContent(t *testing.T) {
 
 	s, _ = start(t, at)
 	_, err = s.Acquire(t.Context(), &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "2", Directory: d.dir.ID, Role: events.Master, Epoch: 2}, Pool: "vms", Path: "/prod", Promote: events.TagForced,
+		Operation: "2", Directory: d.dir.ID, Role: events.Master, Epoch: 2, Pool: "vms", Path: "/prod", Promote: events.TagForced,
 	})
 	wantNil(t, err)
 	if !bytes.Equal(read(t, open(t, s, localExport), 4<<20, 4096), make([]byte, 4096)) {

@@ -18,7 +18,7 @@ import (
 func (r *jobRig) held(at api.PointInTime) api.Job {
 	r.t.Helper()
 	before := r.now().Position
-	job := r.begin(api.PastRestore, api.RestoreRequest{At: at, Pacing: api.Pacing{Bandwidth: crawl}})
+	job := r.begin(api.PastRestore, api.RestoreRequest{At: at, Bandwidth: crawl})
 	sitetest.Eventually(r.t, "an image is restored", func() bool {
 		return slices.ContainsFunc(journalOf(r.t, r.at, r.d), func(e logEntry) bool {
 			started, _ := e.Event.(events.OperationStarted)

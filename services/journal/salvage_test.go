@@ -180,7 +180,7 @@ func TestCloneIsBuiltOnce(t *testing.T) {
 	wantNil(t, dev.Close(t.Context()))
 	mark := must(t, at, source, api.MarkSet, api.MarkRequest{Name: "then"})
 	clone := &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "2", Directory: "ffeeddccbbaa0011", Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/clone",
+		Operation: "2", Directory: "ffeeddccbbaa0011", Role: events.Master, Epoch: 1, Pool: "vms", Path: "/clone",
 		ClonedFrom: &events.Source{Directory: source.dir.ID, Name: "vms/prod", Position: mark.Position, Node: at.Node.Name},
 	}
 	_, err := s.Acquire(t.Context(), clone)
@@ -247,7 +247,7 @@ func TestCopyWithoutMetadataIsKept(t *testing.T) {
 	wantNil(t, os.Rename(meta, moved))
 	s, stop = start(t, at)
 	request := &events.AcquireRequested{
-		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master}, Pool: d.dir.Name.Pool, Path: d.dir.Name.Path,
+		Directory: d.dir.ID, Role: events.Master, Pool: d.dir.Name.Pool, Path: d.dir.Name.Path,
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
@@ -431,7 +431,7 @@ func TestOwnerRefusesACopyOfAnotherDirectory(t *testing.T) {
 	const other = "fedcba9876543210"
 	wantNil(t, os.Rename(d.dir.Folder(), at.Node.ReplicaDir(other)))
 	s, _ = start(t, at)
-	_, err := s.Acquire(t.Context(), &events.AcquireRequested{Assignment: events.Assignment{Directory: other, Role: events.Master}, Pool: "vms", Path: "/other"})
+	_, err := s.Acquire(t.Context(), &events.AcquireRequested{Directory: other, Role: events.Master, Pool: "vms", Path: "/other"})
 	if diagnose(err).Condition != events.CopyFaulty || !strings.Contains(err.Error(), "another directory, vms/prod") || strings.Contains(err.Error(), "`tidemark") {
 		t.Error(err)
 	}

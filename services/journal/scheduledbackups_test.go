@@ -88,7 +88,7 @@ func (r backupRig) repository(name string) *backup.Repository {
 
 func backingUp(keepLast uint32) api.ScheduleCreateRequest {
 	r := hourly(1)
-	r.Settings.Backup, r.Replace = events.BackupSettings{Repo: "vault", KeepCounts: events.KeepCounts{Last: keepLast}}, true
+	r.Settings.Backup, r.Replace = events.BackupSettings{Repo: "vault", Last: keepLast}, true
 	return r
 }
 

@@ -66,8 +66,8 @@ func (r *scheduleRig) roundsAt(times ...string) {
 
 func hourly(keepLast uint32) api.ScheduleCreateRequest {
 	return api.ScheduleCreateRequest{
-		ScheduleRequest: api.ScheduleRequest{Name: "h"},
-		Settings:        events.ScheduleSettings{EverySeconds: 3600, KeepCounts: events.KeepCounts{Last: keepLast}},
+		Name:     "h",
+		Settings: events.ScheduleSettings{EverySeconds: 3600, KeepCounts: events.KeepCounts{Last: keepLast}},
 	}
 }
 

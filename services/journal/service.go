@@ -300,7 +300,7 @@ func (s *Service) demote(ctx context.Context, a events.Assignment, name events.D
 // checkEmpty returns an error if a directory that this node has released contains images.
 func (s *Service) checkEmpty(ctx context.Context, id events.DirectoryID, name events.DirectoryName, from *events.Source) error {
 	d := newDirectory(s, &events.AcquireRequested{
-		Assignment: events.Assignment{Directory: id}, Pool: name.Pool, Path: name.Path, ClonedFrom: from,
+		Directory: id, Pool: name.Pool, Path: name.Path, ClonedFrom: from,
 	})
 	images, err := d.countImages(ctx)
 	switch {

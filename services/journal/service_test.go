@@ -36,8 +36,8 @@ func acquire(t testing.TB, s *Service) *directory {
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	r := &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "1", Directory: "00112233aabbccdd", Role: events.Master, Epoch: 1},
-		Pool:       "vms", Path: "/prod",
+		Operation: "1", Directory: "00112233aabbccdd", Role: events.Master, Epoch: 1,
+		Pool: "vms", Path: "/prod",
 	}
 	if _, err := s.Acquire(ctx, r); err != nil {
 		t.Fatalf("acquire: %v", err)

@@ -196,7 +196,7 @@ func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s surv
 	list, err := sharedDirectories(round, conn, s.peer)
 	var found datedHindrance
 	if err != nil && <-ping == nil {
-		found = datedHindrance{Hindrance: api.Hindrance{Kind: hindranceOfListing(err)}, at: asked}
+		found = datedHindrance{Kind: hindranceOfListing(err), at: asked}
 	}
 	for _, d := range s.directories {
 		d.peerCopies.setSilent(s.peer.Peer, err != nil)

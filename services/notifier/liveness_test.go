@@ -248,7 +248,7 @@ func TestTraitsAreAddedToAnEarlierRecord(t *testing.T) {
 		9: {Zone: "z", Ends: true},
 	} {
 		e := newEar()
-		want := events.InstanceAdded{Node: "a", Service: "journal", Incarnation: "1", Traits: events.Traits{Zone: "z"}, Lease: lease, At: 5}
+		want := events.InstanceAdded{Node: "a", Service: "journal", Incarnation: "1", Zone: "z", Lease: lease, At: 5}
 		e.state.Evolve(1, &want)
 		e.expect(t, 0, "") // not heard here yet
 		want.Traits = traits

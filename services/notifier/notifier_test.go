@@ -151,7 +151,7 @@ func TestGone(t *testing.T) {
 	d := f.listen(success)
 	f.publish(events.StreamInstances, &events.InstanceAdded{Node: "a", Service: events.ServiceJournal, Incarnation: "2"})
 	f.publish(events.StreamNotifications, acquire("old", "d", "1"), release("older", "d", "0"), acquire("new", "d", "2"))
-	f.publish(events.StreamNotifications, &events.AcquireRequested{Assignment: events.Assignment{Operation: "x", Directory: "e", Node: "unknown", Role: events.Slave}})
+	f.publish(events.StreamNotifications, &events.AcquireRequested{Operation: "x", Directory: "e", Node: "unknown", Role: events.Slave})
 	s, _ := f.start()
 	f.eventually("all are answered", func() bool { return len(f.acks()) == 4 && len(s.Report().Waiting) == 0 })
 	got := f.acks()

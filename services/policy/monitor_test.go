@@ -116,8 +116,8 @@ func TestLateHelloDropsNoNode(t *testing.T) {
 	west.follows(east.world, events.ReceiveAndSend)
 	west.awaitContact("east is reached", reached)
 	hello, err := peers.Dialer{}.Sign(api.SharedHello.At("vms").Subject(), "vms", api.Hello{
-		Correspondents: api.Correspondents{From: east.node.Site.UUID, To: west.node.Site.UUID},
-		Address:        api.Address{Node: "late", URL: first},
+		From: east.node.Site.UUID, To: west.node.Site.UUID,
+		Node: "late", URL: first,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -411,8 +411,8 @@ func TestCopyOfAPeer(t *testing.T) {
 		t.Errorf("west is reached at %s, not at %s", url, west.server.URL())
 	}
 	leave := api.Leave{
-		Correspondents: api.Correspondents{From: west.node.Site.UUID, To: east.node.Site.UUID},
-		Ending:         api.Ending{Pool: "vms"},
+		From: west.node.Site.UUID, To: east.node.Site.UUID,
+		Pool: "vms",
 	}
 	east.refused(fault.Denied, api.SharedLeave.At("vms"), unsigned(t, leave), "copy")
 	if len(east.peers()) != 1 {

@@ -117,7 +117,7 @@ func (s *peerSite) webToken() string {
 // runNode records that a node has started with this release, or with an earlier one.
 func (s *peerSite) runNode(incarnation string, current bool) {
 	s.publish(events.StreamInstances, &events.InstanceAdded{
-		Node: "other", Service: events.ServiceReplayer, Incarnation: incarnation, Traits: events.Traits{PairingKeys: current},
+		Node: "other", Service: events.ServiceReplayer, Incarnation: incarnation, PairingKeys: current,
 	})
 }
 
@@ -232,7 +232,7 @@ func TestOnlyThePeerChangesItsKeys(t *testing.T) {
 		for _, key := range []string{"", west.keyAt(north).Public()} {
 			for signer, to := range map[*peerSite]*peerSite{north: east, west: north} {
 				signed, err := signer.dialer.Sign(api.SharedHello.At("vms").Subject(), "vms", api.Hello{
-					Correspondents: api.Correspondents{From: west.uuid(), To: to.uuid()}, PairingKey: key, DialsWithPairingKey: true,
+					From: west.uuid(), To: to.uuid(), PairingKey: key, DialsWithPairingKey: true,
 				})
 				if err != nil {
 					t.Fatal(err)
@@ -258,7 +258,7 @@ func TestJoinUnderAPeersUUIDNeedsItsSignature(t *testing.T) {
 	secret, _ := content(t, token)["secret"].(string)
 	offer := func(by *peerSite, to string) *api.Signed {
 		signed, err := by.dialer.Sign(api.PeerJoin.Subject(), "", api.KeyOffer{
-			Correspondents: api.Correspondents{From: east.uuid(), To: to}, Endpoint: api.Endpoint{URL: by.server.URL()},
+			From: east.uuid(), To: to, URL: by.server.URL(),
 			Token: id, PairingKey: by.keyAt(west).Public(),
 		})
 		if err != nil {

@@ -43,8 +43,8 @@ func TestPeerSpeaksForItselfAlone(t *testing.T) {
 		_, err = try(east.world, api.Request[any, any](api.Retyped[any, any](subject)), signed)
 		return err
 	}
-	hello := api.Hello{Correspondents: correspondents, Address: api.Address{Node: "n", URL: moved.server.URL()}}
-	leave := api.Leave{Correspondents: correspondents, Ending: api.Ending{Pool: "vms", Token: "t"}}
+	hello := api.Hello{Correspondents: correspondents, Node: "n", URL: moved.server.URL()}
+	leave := api.Leave{Correspondents: correspondents, Pool: "vms", Token: "t"}
 	for _, as := range []string{"north", "nobody"} {
 		if err := send(as, api.SharedHello.At("vms"), hello); fault.CodeOf(err) != fault.Denied {
 			t.Errorf("%s greets as west: %v", as, err)

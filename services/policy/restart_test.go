@@ -248,7 +248,7 @@ func TestGarbageInStreams(t *testing.T) {
 	}
 	w.publish(events.StreamDirectories, &events.DirectoryCreated{Directory: "a.b>*", Pool: "vms", Path: "../.."})
 	w.publish(events.StreamDirectories, &events.DirectoryMapped{Directory: "unknown", Pool: "vms", Epoch: 7})
-	w.publish(events.StreamNotifications, &events.AcquireRequested{Assignment: events.Assignment{Operation: "x", Directory: "unknown", Node: "nobody"}})
+	w.publish(events.StreamNotifications, &events.AcquireRequested{Operation: "x", Directory: "unknown", Node: "nobody"})
 	w.publish(events.StreamPools, &events.PeerAdded{Pool: "nowhere"})
 	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	call(w, api.DirectoryCreate, dir("vms", "/db"))

@@ -169,7 +169,7 @@ func (c treeProblems) logNew(log *slog.Logger, current treeProblems) {
 // directories are not followed.
 func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 	r := pollResult{problems: treeProblems{}}
-	poolKey := problemKey{DirectoryName: events.DirectoryName{Pool: pool}}
+	poolKey := problemKey{Pool: pool}
 	listings := t.remote.ListPool(ctx, pool, false)
 	for _, listing := range listings {
 		if listing.Err != nil {

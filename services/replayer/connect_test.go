@@ -58,7 +58,7 @@ func TestOwnJournalMissing(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 	_, err := west.follower.Acquire(ctx, &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "2", Directory: westID, Role: events.Slave}, Pool: "vms", Path: "/prod",
+		Operation: "2", Directory: westID, Role: events.Slave, Pool: "vms", Path: "/prod",
 	})
 	if err == nil || !strings.Contains(err.Error(), "journal") || west.told(events.LostTail) == 0 {
 		t.Errorf("%v, told %d times", err, west.told(events.LostTail))
@@ -212,7 +212,7 @@ func TestResetIsNoSplitBrain(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	if _, _, err := west.follower.Release(ctx, &events.ReleaseRequested{
-		Assignment: events.Assignment{Directory: westID, Role: events.Slave}, Pool: "vms", Path: "/prod", Remove: true,
+		Directory: westID, Role: events.Slave, Pool: "vms", Path: "/prod", Remove: true,
 	}); err != nil {
 		t.Fatal(err)
 	}

@@ -36,8 +36,8 @@ func (p *party) refuses(resync uint64, keep bool, why string) {
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	_, err := p.follower.Acquire(ctx, &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "5", Directory: p.id, Role: events.Slave, Epoch: 2},
-		Pool:       "vms", Path: "/prod", Resync: resync, KeepRefused: keep,
+		Operation: "5", Directory: p.id, Role: events.Slave, Epoch: 2,
+		Pool: "vms", Path: "/prod", Resync: resync, KeepRefused: keep,
 	})
 	if err == nil || !strings.Contains(err.Error(), " mirror resync --keep east vms/prod") || !strings.Contains(err.Error(), why) {
 		p.t.Errorf("request %d: %v", resync, err)

@@ -77,8 +77,8 @@ func (m *moved) heard() {
 func (m *moved) discard(fsys vfs.FS) error {
 	old := New(Deps{Bus: m.at.Bus, Node: m.at.Node, Log: m.at.Log, Timeouts: sitetest.Timeouts(m.t, DefaultTimeouts()), FS: fsys})
 	_, _, err := old.Release(m.t.Context(), &events.ReleaseRequested{
-		Assignment: events.Assignment{Operation: "9", Directory: westID, Node: m.at.Node.Name, Role: events.Slave, Epoch: 2},
-		Pool:       "vms", Path: "/prod", Discard: true,
+		Operation: "9", Directory: westID, Node: m.at.Node.Name, Role: events.Slave, Epoch: 2,
+		Pool: "vms", Path: "/prod", Discard: true,
 	})
 	return err
 }

@@ -43,8 +43,8 @@ func TestReplicaComesBackToANode(t *testing.T) {
 	sitetest.Run(t, back.Run)
 	<-back.Ready()
 	acquire := &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "3", Directory: westID, Node: at.Node.Name, Role: events.Slave, Epoch: 3},
-		Pool:       "vms", Path: "/prod",
+		Operation: "3", Directory: westID, Node: at.Node.Name, Role: events.Slave, Epoch: 3,
+		Pool: "vms", Path: "/prod",
 	}
 	if _, err := back.Acquire(t.Context(), acquire); err == nil {
 		t.Fatal("a copy that does not fit the journal was opened")
@@ -111,8 +111,8 @@ func keepCopyWhileMoving(t *testing.T, followed bool) {
 		stop = sitetest.Run(t, s.Run)
 		<-s.Ready()
 		_, err := s.Acquire(t.Context(), &events.AcquireRequested{
-			Assignment: events.Assignment{Operation: node, Directory: westID, Node: node, Role: events.Slave, Epoch: epoch},
-			Pool:       "vms", Path: "/prod", Elsewhere: true,
+			Operation: node, Directory: westID, Node: node, Role: events.Slave, Epoch: epoch,
+			Pool: "vms", Path: "/prod", Elsewhere: true,
 		})
 		if err != nil {
 			t.Fatalf("acquire: %v", err)
@@ -169,8 +169,8 @@ func TestReplicaMovesAtTheEndOfAChain(t *testing.T) {
 	c.north.at = &at
 	c.north.restartFollower()
 	_, err := c.north.follower.Acquire(t.Context(), &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "4", Directory: northID, Node: "n2", Role: events.Slave, Epoch: 4},
-		Pool:       "vms", Path: "/prod", Elsewhere: true,
+		Operation: "4", Directory: northID, Node: "n2", Role: events.Slave, Epoch: 4,
+		Pool: "vms", Path: "/prod", Elsewhere: true,
 	})
 	if err != nil {
 		t.Fatal(err)

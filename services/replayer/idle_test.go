@@ -32,7 +32,7 @@ func TestIdleDirectoriesAreCheap(t *testing.T) {
 				acquire = side.at.owner.Acquire
 				side.at.owns.Store(true)
 			}
-			request := events.AcquireRequested{Assignment: events.Assignment{Operation: "1", Directory: id, Role: side.role, Epoch: 1}, Pool: "vms", Path: path}
+			request := events.AcquireRequested{Operation: "1", Directory: id, Role: side.role, Epoch: 1, Pool: "vms", Path: path}
 			if _, err := acquire(t.Context(), &request); err != nil {
 				t.Fatal(err)
 			}

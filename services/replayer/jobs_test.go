@@ -289,7 +289,7 @@ func TestFirstSyncIsOneJobOverAChangeOfNode(t *testing.T) {
 	west.limit(0)
 	west.restartFollower()
 	_, err := west.follower.Acquire(t.Context(), &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "6", Directory: west.id, Role: events.Slave, Epoch: 3}, Pool: "vms", Path: "/prod", Elsewhere: true,
+		Operation: "6", Directory: west.id, Role: events.Slave, Epoch: 3, Pool: "vms", Path: "/prod", Elsewhere: true,
 	})
 	if err != nil {
 		t.Fatal(err)

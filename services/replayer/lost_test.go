@@ -38,7 +38,7 @@ func (p *party) loseTail() {
 	ctx, cancel := context.WithTimeout(p.t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 	if _, err := p.owner.Acquire(ctx, &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "1", Directory: p.id, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod",
+		Operation: "1", Directory: p.id, Role: events.Master, Epoch: 1, Pool: "vms", Path: "/prod",
 	}); err == nil {
 		p.t.Fatal("a journal that has lost its tail is opened")
 	}

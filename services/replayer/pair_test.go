@@ -113,8 +113,8 @@ func (p *party) own(why events.TagReason) {
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	_, err := p.owner.Acquire(ctx, &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "1", Directory: p.id, Role: events.Master, Epoch: 1},
-		Pool:       "vms", Path: "/prod", Promote: why,
+		Operation: "1", Directory: p.id, Role: events.Master, Epoch: 1,
+		Pool: "vms", Path: "/prod", Promote: why,
 	})
 	if err != nil {
 		p.t.Fatalf("%s: own: %v", p.at.Node.Site.Name, err)
@@ -128,8 +128,8 @@ func (p *party) follow() {
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	_, err := p.follower.Acquire(ctx, &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "2", Directory: p.id, Role: events.Slave, Epoch: 2},
-		Pool:       "vms", Path: "/prod",
+		Operation: "2", Directory: p.id, Role: events.Slave, Epoch: 2,
+		Pool: "vms", Path: "/prod",
 	})
 	if err != nil {
 		p.t.Fatalf("%s: follow: %v", p.at.Node.Site.Name, err)
@@ -140,8 +140,8 @@ func (p *party) follow() {
 func (p *party) release() {
 	p.t.Helper()
 	r := &events.ReleaseRequested{
-		Assignment: events.Assignment{Operation: "3", Directory: p.id, Role: events.Slave, Epoch: 3},
-		Pool:       "vms", Path: "/prod", KeepAll: true,
+		Operation: "3", Directory: p.id, Role: events.Slave, Epoch: 3,
+		Pool: "vms", Path: "/prod", KeepAll: true,
 	}
 	release := p.follower.Release
 	if p.owns.Swap(false) {

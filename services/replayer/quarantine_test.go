@@ -145,8 +145,8 @@ func TestPromotionWithoutAQuarantinedImage(t *testing.T) {
 	west.release()
 	promote := func(why events.TagReason) error {
 		_, err := west.owner.Acquire(t.Context(), &events.AcquireRequested{
-			Assignment: events.Assignment{Operation: "7", Directory: west.id, Role: events.Master, Epoch: 4},
-			Pool:       "vms", Path: "/prod", Promote: why,
+			Operation: "7", Directory: west.id, Role: events.Master, Epoch: 4,
+			Pool: "vms", Path: "/prod", Promote: why,
 		})
 		return err
 	}

@@ -69,7 +69,7 @@ func (o *origin) lastWord() *events.PositionCommitted {
 func (s *Service) release(t *testing.T, remove bool) {
 	t.Helper()
 	if _, _, err := s.Release(t.Context(), &events.ReleaseRequested{
-		Assignment: events.Assignment{Directory: westID, Role: events.Slave}, Pool: "vms", Path: "/prod", Remove: remove,
+		Directory: westID, Role: events.Slave, Pool: "vms", Path: "/prod", Remove: remove,
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -78,8 +78,8 @@ func (s *Service) release(t *testing.T, remove bool) {
 func (s *Service) acquire(t *testing.T) {
 	t.Helper()
 	if _, err := s.Acquire(t.Context(), &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "2", Directory: westID, Role: events.Slave, Epoch: 2},
-		Pool:       "vms", Path: "/prod",
+		Operation: "2", Directory: westID, Role: events.Slave, Epoch: 2,
+		Pool: "vms", Path: "/prod",
 	}); err != nil {
 		t.Fatal(err)
 	}

@@ -93,7 +93,7 @@ func TestFencedFollower(t *testing.T) {
 		t.Errorf("it says %v", err)
 	}
 	r := &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "2", Directory: westID, Role: events.Slave, Epoch: 1}, Pool: "vms", Path: "/prod",
+		Operation: "2", Directory: westID, Role: events.Slave, Epoch: 1, Pool: "vms", Path: "/prod",
 	}
 	if _, err := s.Acquire(t.Context(), r); fault.CodeOf(err) != fault.Fenced {
 		t.Errorf("acquired in a fenced epoch: %v", err)
@@ -130,7 +130,7 @@ func TestFencedFollowerDropsNoJournal(t *testing.T) {
 	stop()
 	s = New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts())})
 	f := s.newFollower(&events.AcquireRequested{
-		Assignment: events.Assignment{Directory: westID, Role: events.Slave, Epoch: 1}, Pool: "vms", Path: "/prod",
+		Directory: westID, Role: events.Slave, Epoch: 1, Pool: "vms", Path: "/prod",
 	})
 	r, err := f.OpenStore(t.Context())
 	if err != nil {

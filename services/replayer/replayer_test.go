@@ -103,8 +103,8 @@ func startFollowerWithResync(t testing.TB, at *sitetest.Site, resync uint64) (*S
 	stop := sitetest.Run(t, s.Run)
 	<-s.Ready()
 	_, err := s.Acquire(t.Context(), &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "1", Directory: westID, Role: events.Slave, Epoch: 1},
-		Pool:       "vms", Path: "/prod", Resync: resync,
+		Operation: "1", Directory: westID, Role: events.Slave, Epoch: 1,
+		Pool: "vms", Path: "/prod", Resync: resync,
 	})
 	if err != nil {
 		t.Fatalf("acquire: %v", err)
@@ -214,7 +214,7 @@ func TestReleaseForPromotionKeepsWhatWasReceived(t *testing.T) {
 			want = o.mark()
 		}
 		mark, quiesced, err := s.Release(t.Context(), &events.ReleaseRequested{
-			Assignment: events.Assignment{Directory: westID, Role: events.Slave}, Pool: "vms", Path: "/prod", KeepAll: keepAll,
+			Directory: westID, Role: events.Slave, Pool: "vms", Path: "/prod", KeepAll: keepAll,
 		})
 		if err != nil || !quiesced {
 			t.Fatalf("release: quiesced %v, %v", quiesced, err)

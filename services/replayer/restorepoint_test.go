@@ -64,7 +64,7 @@ func TestCopyWithoutTheRestorePointIsPromotedByForce(t *testing.T) {
 			east.stopOwner()
 			west.release()
 			_, err := west.owner.Acquire(t.Context(), &events.AcquireRequested{
-				Assignment: events.Assignment{Directory: west.id, Role: events.Master}, Pool: "vms", Path: "/prod", Promote: events.TagPromoted,
+				Directory: west.id, Role: events.Master, Pool: "vms", Path: "/prod", Promote: events.TagPromoted,
 			})
 			if fault.CodeOf(err) != fault.Busy || !strings.Contains(err.Error(), "--force") {
 				t.Errorf("an orderly promotion: %v", err)

@@ -36,7 +36,7 @@ func (p *party) stopFollowing() {
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	_, quiesced, err := p.follower.Release(ctx, &events.ReleaseRequested{
-		Assignment: events.Assignment{Operation: "4", Directory: p.id, Role: events.Slave, Epoch: 2}, Pool: "vms", Path: "/prod",
+		Operation: "4", Directory: p.id, Role: events.Slave, Epoch: 2, Pool: "vms", Path: "/prod",
 	})
 	if err != nil || !quiesced {
 		p.t.Fatalf("%s: let go: quiesced %v, %v", p.at.Node.Site.Name, quiesced, err)
@@ -48,8 +48,8 @@ func (p *party) acquire(number uint64, keep bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	_, err := p.follower.Acquire(ctx, &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "5", Directory: p.id, Role: events.Slave, Epoch: 2},
-		Pool:       "vms", Path: "/prod", Resync: number, KeepRefused: keep,
+		Operation: "5", Directory: p.id, Role: events.Slave, Epoch: 2,
+		Pool: "vms", Path: "/prod", Resync: number, KeepRefused: keep,
 	})
 	if err != nil {
 		p.t.Fatalf("%s: follow: %v", p.at.Node.Site.Name, err)
@@ -258,8 +258,8 @@ func TestResyncToAnotherDirectory(t *testing.T) {
 		t.Fatalf("positions %v and %v: the test is to reuse them", former.Position, o.mark().Position)
 	}
 	if _, err := s.Acquire(t.Context(), &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "2", Directory: westID, Role: events.Slave, Epoch: 2},
-		Pool:       "vms", Path: "/prod", Resync: 1, History: "another",
+		Operation: "2", Directory: westID, Role: events.Slave, Epoch: 2,
+		Pool: "vms", Path: "/prod", Resync: 1, History: "another",
 	}); err != nil {
 		t.Fatal(err)
 	}

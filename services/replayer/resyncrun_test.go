@@ -279,8 +279,8 @@ func TestResyncIsKilledAnywhere(t *testing.T) {
 		<-west.follower.Ready()
 		started.Store(true)
 		_, err := west.follower.Acquire(t.Context(), &events.AcquireRequested{
-			Assignment: events.Assignment{Operation: "5", Directory: west.id, Role: events.Slave, Epoch: 2},
-			Pool:       "vms", Path: "/prod", Resync: request, KeepRefused: request%2 == 1,
+			Operation: "5", Directory: west.id, Role: events.Slave, Epoch: 2,
+			Pool: "vms", Path: "/prod", Resync: request, KeepRefused: request%2 == 1,
 		})
 		if err != nil && !errors.Is(err, killed) {
 			t.Fatal(err)
@@ -370,7 +370,7 @@ func TestResyncOfACopyThatFailed(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if _, err := west.follower.Acquire(ctx, &events.AcquireRequested{
-		Assignment: events.Assignment{Operation: "6", Directory: westID, Role: events.Slave}, Pool: "vms", Path: "/prod", Resync: 1, KeepRefused: true,
+		Operation: "6", Directory: westID, Role: events.Slave, Pool: "vms", Path: "/prod", Resync: 1, KeepRefused: true,
 	}); err == nil {
 		t.Fatal("a copy without its journal is opened")
 	}
@@ -432,8 +432,8 @@ func TestCopyIsNotClosedInOrder(t *testing.T) {
 	west.sameAs(east)
 	release := func() error {
 		_, quiesced, err := west.follower.Release(t.Context(), &events.ReleaseRequested{
-			Assignment: events.Assignment{Operation: "3", Directory: west.id, Role: events.Slave, Epoch: 3},
-			Pool:       "vms", Path: "/prod", KeepAll: true,
+			Operation: "3", Directory: west.id, Role: events.Slave, Epoch: 3,
+			Pool: "vms", Path: "/prod", KeepAll: true,
 		})
 		if !quiesced {
 			t.Error("the copy is still in motion")

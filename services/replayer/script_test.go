@@ -299,7 +299,7 @@ func (s *script) want(name string) []byte {
 func (s *script) handlers() []rpc.Handler {
 	server := func() source.Server {
 		return source.Server{
-			Catalog: host.Catalog{ID: eastID, Store: s.replica}, Site: "east", Stream: s.stream().Name,
+			ID: eastID, Store: s.replica, Site: "east", Stream: s.stream().Name,
 			Complete: func() bool { return true }, Followers: s,
 			Compaction: s.compaction,
 		}

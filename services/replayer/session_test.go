@@ -69,7 +69,7 @@ func secondCopy(t *testing.T, at *sitetest.Site) *follow.Session {
 	service := host.NewService(events.ServiceReplayer, at.Bus, node, vfs.OS(), at.Log)
 	t.Cleanup(service.Feeds.Close)
 	dir := &follow.Directory{Timeouts: new(sitetest.Timeouts(t, DefaultTimeouts())), Config: config.NewDirectories(nil), Directory: host.NewDirectory(service, &events.AcquireRequested{
-		Assignment: events.Assignment{Directory: eastID, Role: events.Slave, Epoch: 1}, Pool: "vms", Path: "/prod",
+		Directory: eastID, Role: events.Slave, Epoch: 1, Pool: "vms", Path: "/prod",
 	})}
 
 	src := fedSourceAt(t, at)

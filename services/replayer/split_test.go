@@ -342,7 +342,7 @@ func TestAlarmIsToldOnce(t *testing.T) {
 	t.Parallel()
 	p, _ := newPair(t)
 	f := p.follower.newFollower(&events.AcquireRequested{
-		Assignment: events.Assignment{Directory: eastID, Role: events.Slave}, Pool: "vms", Path: "/prod",
+		Directory: eastID, Role: events.Slave, Pool: "vms", Path: "/prod",
 	})
 	diverged := &follow.SplitError{Split: &api.Split{Peer: "east", Ours: api.SplitSide{Site: "west"}, Theirs: api.SplitSide{Site: "east"}}}
 	try := func(times int, err error) {

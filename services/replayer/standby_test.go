@@ -561,7 +561,7 @@ func TestJobsAndHistoryGoOnAfterATakeOver(t *testing.T) {
 	if diff := cmp.Diff(want, late.contents()); diff != "" {
 		t.Fatalf("after a take-over (-want +got):\n%s", diff)
 	}
-	if _, err := ask(late, api.JobControl, api.JobVerbRequest{JobRequest: api.JobRequest{ID: job.ID}, Verb: events.JobPivot}); err != nil {
+	if _, err := ask(late, api.JobControl, api.JobVerbRequest{ID: job.ID, Verb: events.JobPivot}); err != nil {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "the job has pivoted", func() bool {
@@ -574,7 +574,7 @@ func TestJobsAndHistoryGoOnAfterATakeOver(t *testing.T) {
 
 	const forkID = events.DirectoryID("00112233aabbccff")
 	fork := &events.AcquireRequested{
-		Assignment: events.Assignment{Directory: forkID, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/fork",
+		Directory: forkID, Role: events.Master, Epoch: 1, Pool: "vms", Path: "/fork",
 		ClonedFrom: &events.Source{Directory: late.id, Name: "vms/prod", Position: moment.Position, Node: "late"},
 	}
 	if _, err := late.owner.Acquire(late.patiently(), fork); err != nil {

@@ -58,7 +58,7 @@ func TestPromotionGoesOnAfterAMessageWithoutAnAnswer(t *testing.T) {
 	sitetest.Eventually(t, "west applies what its journal has", s.level(unanswered))
 
 	_, quiesced, err := s.Release(t.Context(), &events.ReleaseRequested{
-		Assignment: events.Assignment{Directory: westID, Role: events.Slave}, Pool: "vms", Path: "/prod", KeepAll: true,
+		Directory: westID, Role: events.Slave, Pool: "vms", Path: "/prod", KeepAll: true,
 	})
 	if err != nil || !quiesced {
 		t.Fatalf("release: quiesced %v, %v", quiesced, err)

@@ -111,7 +111,7 @@ func TestDemotionLeavesNothingUnfinished(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 	if _, _, err := owner.Release(ctx, &events.ReleaseRequested{
-		Assignment: events.Assignment{Directory: eastID, Role: events.Master}, Pool: "vms", Path: "/prod", Demote: true,
+		Directory: eastID, Role: events.Master, Pool: "vms", Path: "/prod", Demote: true,
 	}); err != nil {
 		t.Fatal(err)
 	}

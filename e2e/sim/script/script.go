@@ -29,7 +29,7 @@ type Step struct {
 
 // Parse reads a scenario, and unrolls its repetitions.
 func Parse(text string) (Scenario, error) {
-	p := parser{Scenario: Scenario{Seed: 1}}
+	p := parser{Seed: 1}
 	for i, line := range strings.Split(strings.TrimPrefix(text, "\ufeff"), "\n") {
 		words, err := Split(line)
 		if err == nil && len(words) > 0 {

@@ -110,7 +110,7 @@ func TestBadSettingsNameTheirCause(t *testing.T) {
 		"longer":      {{Cron: strings.Repeat("1,", 200) + "1 * * * *"}},
 		"not known":   {{EverySeconds: 5, TimeZone: "Europe/Berlim"}, {EverySeconds: 5, TimeZone: "../passwd"}, {EverySeconds: 5, TimeZone: "+02:00"}},
 		"may differ":  {{EverySeconds: 5, TimeZone: "Local"}},
-		"add up":      {{EverySeconds: 5, KeepCounts: events.KeepCounts{Last: 4000, Daily: 96}}},
+		"add up":      {{EverySeconds: 5, Last: 4000, Daily: 96}},
 	} {
 		for _, s := range all {
 			if err := Check("a", s); fault.CodeOf(err) != fault.Usage || !strings.Contains(err.Error(), cause) {

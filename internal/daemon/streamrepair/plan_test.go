@@ -75,7 +75,7 @@ func TestADrillStaysOne(t *testing.T) {
 	source := events.Source{Directory: "replica", Name: "vms/db", Position: events.At(1, 1), Node: "n1", Drill: true}
 	s := &survey{evidence: map[events.DirectoryID]*evidence{}, streams: map[string]remnant{
 		events.StreamNotifications: leftWith(t, events.StreamNotifications, 1, nil, &events.AcquireRequested{
-			Assignment: events.Assignment{Directory: "drill"}, Pool: "vms", Path: "/drill", ClonedFrom: &source,
+			Directory: "drill", Pool: "vms", Path: "/drill", ClonedFrom: &source,
 		}),
 	}}
 	s.scanStreams()

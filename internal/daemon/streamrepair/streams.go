@@ -178,7 +178,7 @@ func fillerFact(stream string) events.Fact {
 	case events.StreamInstances:
 		return &events.InstanceRemoved{Node: placeholder, Service: placeholder, Incarnation: placeholder, Reason: "left"}
 	case events.StreamNotifications:
-		return &events.ReleaseAcknowledged{Assignment: events.Assignment{Operation: placeholder, Directory: placeholder, Node: placeholder}}
+		return &events.ReleaseAcknowledged{Operation: placeholder, Directory: placeholder, Node: placeholder}
 	}
 	return &events.LifecycleNoted{What: events.Unreadable, Detail: "what was noted here cannot be read any more"}
 }

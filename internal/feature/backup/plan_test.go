@@ -33,7 +33,7 @@ func TestOnlyANewerSnapshotIsBackedUp(t *testing.T) {
 func TestRetentionGoesByNumbersAndStaysInItsSeries(t *testing.T) {
 	listed := func(id, series string, number uint64, year int, state repo.State) repo.Listed {
 		due := events.InstantOf(time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC))
-		return repo.Listed{State: state, Backup: repo.Backup{ID: id, Time: due, Scheduled: repo.Scheduled{Series: series, Number: number, Due: due}}}
+		return repo.Listed{State: state, ID: id, Time: due, Scheduled: repo.Scheduled{Series: series, Number: number, Due: due}}
 	}
 	all := []repo.Listed{ // as a repository lists them: by their times
 		listed("newest", "ours", 3, 1971, repo.Complete), listed("by command", "", 0, 2020, repo.Complete),

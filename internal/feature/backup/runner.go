@@ -135,7 +135,7 @@ func (g good) origin() origin {
 func (r *Runner) setLast(repo string, b repo.Backup) {
 	g := good{
 		Repo: repo, Schedule: b.Scheduled.Name, ID: b.ID,
-		moment: moment{Position: b.Position, Time: b.Time, Due: b.Scheduled.Due},
+		Position: b.Position, Time: b.Time, Due: b.Scheduled.Due,
 	}
 	r.last[g.origin()] = g
 }

@@ -291,7 +291,7 @@ func (s *series) goalOf(p Plan) goal {
 	switch {
 	case newest.Position == 0 && len(s.opened.Store.Images()) > 0:
 		// There are images, but no snapshot. If a backup is due, this goal makes its attempt fail and report that.
-		return goal{plan: p, moment: moment{Due: due}}
+		return goal{plan: p, Due: due}
 	case newest.Position == 0 || !newest.newerThan(last.moment):
 		return goal{plan: p}
 	}

@@ -198,7 +198,7 @@ func (hm *Manager) describe(r retention) api.RetainedHistory {
 
 // MarkOf describes a restore point that has a name.
 func MarkOf(point *store.RestorePoint) api.NamedPoint {
-	return api.NamedPoint{Name: point.Name, ResolvedPoint: api.ResolvedPoint{Time: point.Time, Position: point.Position}}
+	return api.NamedPoint{Name: point.Name, Time: point.Time, Position: point.Position}
 }
 
 // run maintains the history until ctx ends.

@@ -11,7 +11,6 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
 
@@ -101,7 +100,7 @@ func (l *leader) send(ctx context.Context, o Order) []Report {
 		sending.Go(func() {
 			r, err := m.Send(ctx, o)
 			if err != nil {
-				r = Report{ScrubbedCopy: api.ScrubbedCopy{NotScrubbed: err.Error()}}
+				r = Report{NotScrubbed: err.Error()}
 			}
 			r.Node = m.Node
 			r.Local = m.Local

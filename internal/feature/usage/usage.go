@@ -105,7 +105,7 @@ func (m *measurement) run(ctx context.Context, openOnly bool) error {
 	}
 
 	for key, bytes := range m.logs {
-		c := api.CopyUsage{ID: key.id, Kind: key.kind, Space: api.Space{JournalBytes: bytes, UsedBytes: bytes}}
+		c := api.CopyUsage{ID: key.id, Kind: key.kind, JournalBytes: bytes, UsedBytes: bytes}
 		if key.kind == api.CopySoftLog {
 			c.Folder = m.relative(m.node.SoftDir(key.id))
 		}

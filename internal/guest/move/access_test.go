@@ -26,8 +26,8 @@ func TestDeniedSocketNamesItsCauses(t *testing.T) {
 		"and the owner":   {denial{Confinement: redHat, local: true, enforcing: true}, []string{enforcing, chown}},
 		"permissive":      {denial{Confinement: redHat, local: true}, []string{chown}},
 		"another host":    {denial{Confinement: redHat}, []string{perhaps, chown}},
-		"AppArmor":        {denial{Confinement: hypervisor.Confinement{User: "qemu", AppArmor: true}, local: true, ownsSocket: true}, []string{appArmor}},
-		"unconfined qemu": {denial{Confinement: hypervisor.Confinement{User: "qemu"}, local: true, enforcing: true, ownsSocket: true}, []string{modes}},
+		"AppArmor":        {denial{User: "qemu", AppArmor: true, local: true, ownsSocket: true}, []string{appArmor}},
+		"unconfined qemu": {denial{User: "qemu", local: true, enforcing: true, ownsSocket: true}, []string{modes}},
 		"nothing known":   {denial{local: true}, []string{anyUser}},
 	} {
 		c.socket = "/run/our gateway"

@@ -25,7 +25,7 @@ type explainer struct {
 
 // explain returns the smallest explanation with all writes that floor demands.
 func (v *Verifier) explain(floor func(record) bool) explanation {
-	e := &explainer{Verifier: v, explanation: explanation{present: make([]bool, len(v.log))}, cause: make([]int, len(v.log))}
+	e := &explainer{Verifier: v, present: make([]bool, len(v.log)), cause: make([]int, len(v.log))}
 	for image := range v.content {
 		e.history = append(e.history, make([][]int, len(v.content[image])))
 		e.needed = append(e.needed, make([]int, len(v.content[image])))

@@ -53,7 +53,7 @@ func TestRefusalOfARevisionFirstOffersToLook(t *testing.T) {
 			t.Fatal(err)
 		}
 		d := host.NewDirectory(&host.Service{Bus: at.Bus, Node: at.Node, Log: at.Log, Followers: tracker},
-			&events.AcquireRequested{Assignment: events.Assignment{Directory: f.Directory}, Pool: "vms", Path: "/db"})
+			&events.AcquireRequested{Directory: f.Directory, Pool: "vms", Path: "/db"})
 		err := d.RequireRevision(events.RevisionSchedules, "schedules")
 		if err == nil {
 			t.Fatal("a copy that has said nothing is presumed to read schedules")

@@ -9,7 +9,7 @@ import (
 )
 
 func report(host string, epoch uint32, left api.Departure) api.GuestReport {
-	return api.GuestReport{Machine: host, GuestHolder: api.GuestHolder{UUID: "u", Domain: "web", Host: host, Token: host, Epoch: epoch, Left: left}}
+	return api.GuestReport{Machine: host, UUID: "u", Domain: "web", Host: host, Token: host, Epoch: epoch, Left: left}
 }
 
 func TestThePermittedHostSpeaksForAGuest(t *testing.T) {

@@ -56,8 +56,8 @@ func (s *Source) legacyContent(ctx context.Context, w store.Showing) (store.Obje
 	object := store.ObjectCopy{Blocks: make([]uint64, words)}
 	copy(object.Blocks, w.Blocks)
 	parts, err := api.VerifyContent.Open(api.ToSeat(s.conn, s.Seat), api.VerifyContentRequest{
-		VerifyObjectRequest: api.VerifyObjectRequest{Site: s.copies.Self, Image: w.View.Image, Snapshot: w.View.Snapshot, Index: w.Index},
-		Blocks:              object.Blocks,
+		Site: s.copies.Self, Image: w.View.Image, Snapshot: w.View.Snapshot, Index: w.Index,
+		Blocks: object.Blocks,
 	})
 	if err != nil {
 		return object, err

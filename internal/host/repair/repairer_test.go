@@ -111,7 +111,7 @@ func (n *node) serve(name string, handlers ...rpc.Handler) {
 // source has the handlers that an owner of any release has.
 func (n *node) source() []rpc.Handler {
 	service := host.NewService("test", n.at.Bus, n.at.Node, nil, n.at.Log)
-	return source.Server{Catalog: host.Catalog{ID: directory, Store: n.st}, Followers: source.Admission{Service: service}, Complete: func() bool { return true }}.Handlers()
+	return source.Server{ID: directory, Store: n.st, Followers: source.Admission{Service: service}, Complete: func() bool { return true }}.Handlers()
 }
 
 // standBy serves the node's blocks as a standby. It calls asked before each answer.

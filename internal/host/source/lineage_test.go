@@ -63,7 +63,7 @@ func TestHistoryOfAnotherSite(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	theirs := newCopy(t)
 	source := Server{
-		Catalog: host.Catalog{ID: "00112233aabbccdd", Name: events.DirectoryName{Pool: "vms", Path: "/prod"}, Store: theirs}, Followers: allowing{"stranger"},
+		ID: "00112233aabbccdd", Name: events.DirectoryName{Pool: "vms", Path: "/prod"}, Store: theirs, Followers: allowing{"stranger"},
 	}
 	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, api.HistoryRead.Handle(source.ID, source.history))
 	if err != nil {

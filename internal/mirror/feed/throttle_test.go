@@ -52,7 +52,7 @@ func TestHeadOfTheFirstFrameThatWaited(t *testing.T) {
 }
 
 func TestQuietSourceGetsOneFrame(t *testing.T) {
-	src := &sourceState{received: 1000, lastSeen: time.Now().Add(time.Hour), throttle: throttle{pending: 300}}
+	src := &sourceState{received: 1000, lastSeen: time.Now().Add(time.Hour), pending: 300}
 	if taken, urgent := src.taken(100); taken != 700 || urgent {
 		t.Errorf("a source that sends: %d, %v", taken, urgent)
 	}
@@ -65,7 +65,7 @@ func TestQuietSourceGetsOneFrame(t *testing.T) {
 // Under a cap, a few bytes wait long only at a source that sends whole messages in turn.
 func TestCapHoldsBack(t *testing.T) {
 	now := time.Now().Add(time.Hour) // however slow this machine is
-	src := &sourceState{queued: 4, lastSeen: now, throttle: throttle{waitedAt: now}}
+	src := &sourceState{queued: 4, lastSeen: now, waitedAt: now}
 	f := &Feed{client: &Client{lane: bandwidth.NewLane(4000), sources: map[string]*sourceState{"": src}}, source: src}
 	if !f.CapHoldsBack(1) {
 		t.Error("an earlier release is believed to share by bytes")
@@ -79,9 +79,9 @@ func TestCapHoldsBack(t *testing.T) {
 func TestSilenceThatOthersExplain(t *testing.T) {
 	now := time.Now().Add(time.Hour) // however slow this machine is
 	for src, want := range map[*sourceState]bool{
-		{queued: 9, crowded: true, throttle: throttle{waitedAt: now}}: true,
-		{queued: 9, throttle: throttle{waitedAt: now}}:                false,
-		{queued: 9, crowded: true}:                                    false,
+		{queued: 9, crowded: true, waitedAt: now}: true,
+		{queued: 9, waitedAt: now}:                false,
+		{queued: 9, crowded: true}:                false,
 	} {
 		if f := (&Feed{client: new(Client), source: src}); f.MayWaitForOthers() != want {
 			t.Errorf("%+v: want %t", src, want)

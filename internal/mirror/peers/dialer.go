@@ -118,7 +118,7 @@ type Endpoint struct {
 // EndpointOf returns the endpoint of a peer.
 func EndpointOf(peer events.PeerAdded) Endpoint {
 	return Endpoint{
-		Endpoint:   api.Endpoint{URL: peer.URL, Auth: peer.Auth, Authority: peer.Authority},
+		URL: peer.URL, Auth: peer.Auth, Authority: peer.Authority,
 		peer:       peer.Peer,
 		pairingKey: peer.Auth && peer.DialsWithPairingKey,
 	}

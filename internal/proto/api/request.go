@@ -145,7 +145,7 @@ func callTarget[Reply any](ctx context.Context, to Target, s Spec, body any) (re
 		reply, err = rpc.Call[Reply](ctx, nc, subject, body, o)
 		return err
 	}
-	err = to.Send(ctx, Call{Request: s, Options: rpc.Options{Exchange: s.Exchange}, send: send})
+	err = to.Send(ctx, Call{Request: s, Exchange: s.Exchange, send: send})
 	return reply, err
 }
 

@@ -24,7 +24,7 @@ func TestEveryReplyIsPaged(t *testing.T) {
 			continue
 		}
 		tried[spec.Exchange] = true
-		request := api.Request[api.Nothing, []string]{Spec: api.Spec{Name: fmt.Sprint("test.", spec.Exchange), Exchange: spec.Exchange}}
+		request := api.Request[api.Nothing, []string]{Name: fmt.Sprint("test.", spec.Exchange), Exchange: spec.Exchange}
 		stop, err := rpc.Serve(t.Context(), nc, at.Log, request.Handle(func(context.Context, api.Nothing) ([]string, error) { return list, nil }))
 		if err != nil {
 			t.Fatal(err)

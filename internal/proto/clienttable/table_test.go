@@ -76,7 +76,7 @@ func TestRightOutlastsItsLease(t *testing.T) {
 	j.note(events.Notice{What: events.ImageHeld, Image: 1, Mode: events.Reserving})
 	taken := j.note(events.Notice{What: events.ImageHeld, Image: 1, Mode: events.Caching})
 	j.note(events.Notice{What: events.ImageHeld, Image: 1, Mode: events.Writing})
-	if diff := cmp.Diff([]Hold{{Subject: Subject{Image: 1}, Mode: events.Writing, Since: taken}}, j.Clients[me].Holds); diff != "" {
+	if diff := cmp.Diff([]Hold{{Image: 1, Mode: events.Writing, Since: taken}}, j.Clients[me].Holds); diff != "" {
 		t.Error(diff)
 	}
 }

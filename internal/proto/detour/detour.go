@@ -59,7 +59,7 @@ type Conn struct {
 // closed and discovering servers.
 func Allow(probe Probe, more ...string) nats.Option {
 	return func(o *nats.Options) error {
-		c := &cluster{dialer: dialer{options: o, base: o.CustomDialer}, probe: probe, listed: slices.Concat(o.Servers, more)}
+		c := &cluster{options: o, base: o.CustomDialer, probe: probe, listed: slices.Concat(o.Servers, more)}
 		o.CustomDialer = c
 		o.ConnectedCB = c.remember
 		o.DiscoveredServersCB = c.remember

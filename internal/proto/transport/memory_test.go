@@ -8,7 +8,7 @@ import (
 )
 
 func offerInMemory(t *testing.T) *Offered {
-	o := &Offered{Offer: Offer{Subject: t.Name()}, inMemory: make(chan *Conn, 1)}
+	o := &Offered{Subject: t.Name(), inMemory: make(chan *Conn, 1)}
 	offers.Store(o.Subject, o.inMemory)
 	return o
 }

@@ -34,7 +34,7 @@ type Offered struct {
 // or several URLs separated by commas. The caller must send the result's Offer to the client, and then call
 // [Offered.Accept].
 func Make(ctx context.Context, nc *nats.Conn, prefix, inbox, via string) (*Offered, error) {
-	o := &Offered{Offer: Offer{Subject: prefix + rand.Text()}, inMemory: make(chan *Conn, 1)}
+	o := &Offered{Subject: prefix + rand.Text(), inMemory: make(chan *Conn, 1)}
 	var err error
 	if o.stream, err = subscribe(nc, o.Subject, inbox); err != nil {
 		return nil, err

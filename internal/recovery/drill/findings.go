@@ -31,7 +31,7 @@ func (r *run) check(ctx context.Context) (err error) {
 // newCandidate returns a guest for the drill to try, given its directory. The guest starts out with the problems and
 // warnings that the plan's check has found about it.
 func newCandidate(source api.Directory, found plan.Readiness) *candidate {
-	g := &candidate{source: source, Guest: Guest{Result: plan.Result{Guest: source.Name, State: plan.NotStarted}}}
+	g := &candidate{source: source, Result: plan.Result{Guest: source.Name, State: plan.NotStarted}}
 	for _, problem := range found.Problems {
 		if slices.Contains(problem.Names, source.Name) {
 			g.problem("%s", withCommands(problem))

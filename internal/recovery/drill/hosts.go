@@ -37,7 +37,7 @@ func (r *run) connect(ctx context.Context) (failures error) {
 			continue
 		}
 		r.hosts = append(r.hosts, &host{
-			Host: guest.Host{Conn: conn, Gateway: site.Gateway}, uri: uri,
+			Conn: conn, Gateway: site.Gateway, uri: uri,
 			macs: map[string][]string{}, networks: map[string]isolatedNetwork{},
 		})
 	}

@@ -13,7 +13,7 @@ import (
 // refusedCommands returns what a fail-back offers for directories a, b, ... in which guests wrote at both sites. Each word
 // of users has the initials of the sites that use one directory, or is "?" if west does not say.
 func refusedCommands(users string) string {
-	m := &Move{Config: Config{Goal: Goal{Scope: pool, Back: true, site: "east"}}}
+	m := &Move{Scope: pool, Back: true, site: "east"}
 	for i, used := range strings.Fields(users) {
 		p := pairAt("/"+string(rune('a'+i)), primary(split(api.WrittenYes)))
 		s := p.here.status.Split
@@ -23,7 +23,7 @@ func refusedCommands(users string) string {
 			if strings.Contains(used, side.Site[:1]) {
 				side.Users = []string{"guest"}
 			}
-			s.Choices = append(s.Choices, api.SplitChoice{Keep: side.Site, Remedy: hints.Remedy{Steps: hints.Line{hints.Here("resync")}}})
+			s.Choices = append(s.Choices, api.SplitChoice{Keep: side.Site, Steps: hints.Line{hints.Here("resync")}})
 		}
 		m.usedHere = m.usedHere || p.splitIsUsedHere()
 		m.tasks = append(m.tasks, &task{pair: p, decision: m.decide(p)})
@@ -70,7 +70,7 @@ func TestOnlyTheRemovalOfThisOutageCounts(t *testing.T) {
 		{"h", "north", 4, false, false},
 		{"other", "west", 6, false, false},
 	} {
-		record := api.SharedDirectory{History: c.history, Directory: api.Directory{Ended: &events.DirectoryEnd{Site: c.site, At: c.at}}}
+		record := api.SharedDirectory{History: c.history, Ended: &events.DirectoryEnd{Site: c.site, At: c.at}}
 		if got := replacement.RemovalAmong([]api.SharedDirectory{record}, "h", c.hasCopy); (got != nil) != c.want {
 			t.Errorf("%+v: %v", c, got)
 		}

@@ -15,12 +15,12 @@ import (
 )
 
 // In these tests this site is east.
-var pool = admin.Scope{DirectoryName: events.DirectoryName{Pool: "vms", Path: "/"}, Tree: true}
+var pool = admin.Scope{Pool: "vms", Path: "/", Tree: true}
 
 func copyIn(role events.Role, changes ...func(*side)) side {
 	s := side{
-		Directory: api.Directory{Role: role, State: overview.Mapped},
-		status:    api.Status{Role: role, Stream: "J", History: "h", Contents: &api.Contents{Images: 1}},
+		Role: role, State: overview.Mapped,
+		status: api.Status{Role: role, Stream: "J", History: "h", Contents: &api.Contents{Images: 1}},
 	}
 	if role == events.Slave {
 		s.status.State, s.status.Primary, s.status.Ahead = stateReplaying, "west", &api.Ahead{Known: true}
@@ -35,7 +35,7 @@ func primary(changes ...func(*side)) side { return copyIn(events.Master, changes
 func replica(changes ...func(*side)) side { return copyIn(events.Slave, changes...) }
 
 func peerNamed(name string) *peer {
-	return &peer{Peer: api.Peer{Site: name, Direction: events.ReceiveAndSend}, client: &admin.Client{}, others: "nats://north:4222,"}
+	return &peer{Site: name, Direction: events.ReceiveAndSend, client: &admin.Client{}, others: "nats://north:4222,"}
 }
 
 func split(after api.Written) func(*side) {
@@ -326,7 +326,7 @@ func TestNamesakeHasAWayOn(t *testing.T) {
 	idle := func(site string) api.SplitSide {
 		return api.SplitSide{Site: site, Primary: true, Entries: 1, UsersKnown: true}
 	}
-	p.here.status.NamesakeSides = []api.Namesake{{PeerAddress: api.PeerAddress{Site: "west"}, Ours: idle("east"), Theirs: idle("west")}}
+	p.here.status.NamesakeSides = []api.Namesake{{Site: "west", Ours: idle("east"), Theirs: idle("west")}}
 	for order, want := range map[api.Order]string{
 		"":        "tidemark mirror status vms/",
 		api.Newer: "tidemark mirror resync --from west --keep west vms/",

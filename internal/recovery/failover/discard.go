@@ -156,7 +156,7 @@ func (m *Move) dueResyncs() []*task {
 
 // cancelResync cancels a directory's running resync to free space. The host drops the new copy, and the old copy stays.
 func (m *Move) cancelResync(ctx context.Context, t *task) error {
-	r := api.JobVerbRequest{JobRequest: api.JobRequest{ID: m.abandoned[t.name]}, Verb: events.JobCancel}
+	r := api.JobVerbRequest{ID: m.abandoned[t.name], Verb: events.JobCancel}
 	return fault.Ignore(fault.Busy, api.JobControl.Do(ctx, m.Here.HostOnce(t.here.Directory), r)) // Busy: it is ending anyway
 }
 

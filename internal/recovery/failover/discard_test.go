@@ -49,7 +49,7 @@ func TestResyncsGiveWayToAnEmptiedCopy(t *testing.T) {
 		pairAt("/queued", replica(inResync)),
 		pairAt("/elsewhere", replica(inResync, func(s *side) { s.Node = "b" })),
 	}
-	m := &Move{Config: Config{Goal: Goal{Back: true, Discard: true, site: "east", abandoned: crowdingResyncs(pairs)}}}
+	m := &Move{Back: true, Discard: true, site: "east", abandoned: crowdingResyncs(pairs)}
 	for _, p := range pairs {
 		m.tasks = append(m.tasks, &task{pair: p, decision: m.decide(p)})
 	}
@@ -73,8 +73,8 @@ func TestEarlierReleaseCannotEmpty(t *testing.T) {
 			return nil
 		})
 		for _, here := range []side{primary(), replica()} {
-			tight := &task{pair: pairAt("/a", here), decision: decision{step: Resync}, tight: true}
-			fits := &task{pair: pairAt("/b", here), decision: decision{step: Resync}}
+			tight := &task{pair: pairAt("/a", here), step: Resync, tight: true}
+			fits := &task{pair: pairAt("/b", here), step: Resync}
 			m := &Move{tasks: []*task{tight, fits}}
 			if m.checkReleases(t.Context(), func(events.DirectoryID) api.Target { return host }); tight.step != want || fits.step != Resync {
 				t.Errorf("release %v, %s: %s and %s", release, here.Role, tight.step, fits.step)

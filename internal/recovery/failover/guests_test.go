@@ -24,7 +24,7 @@ func TestGatewayOfAStoppingGuestNeedNotFollow(t *testing.T) {
 }
 
 func TestStartedGuestIsNotToBeStartedElsewhere(t *testing.T) {
-	m, r := &Move{Config: Config{Goal: Goal{Scope: pool}}}, Report{Scope: pool.String()}
+	m, r := &Move{Scope: pool}, Report{Scope: pool.String()}
 	for _, name := range []string{"vms/a", "vms/b"} {
 		m.leaveForGuests(&task{}, Outcome{Directory: name, Gateways: []Gateway{{Name: "lost"}}, ConflictImages: []string{"c"}}, &r.Left)
 	}

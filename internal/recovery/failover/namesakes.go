@@ -84,7 +84,7 @@ func (m *Move) compareNamesakes(ctx context.Context) {
 			theirs, theirsErr := api.WholeSide(ctx, at.client.HostOnce(p.copies[at].Directory), at.Site, m.siteUUID)
 			if oursErr == nil && theirsErr == nil {
 				p.here.status.NamesakeSides = []api.Namesake{
-					{PeerAddress: api.PeerAddress{Site: at.Site}, Ours: ours, Theirs: theirs},
+					{Site: at.Site, Ours: ours, Theirs: theirs},
 				}
 			}
 			return cmp.Or(oursErr, theirsErr)

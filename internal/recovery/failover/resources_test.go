@@ -33,7 +33,7 @@ func TestEachNodeNeedsRoom(t *testing.T) {
 		"has grown too much":      {one, 51, 40, Blocked, false},
 		"standbys cannot discard": {two, 50, 50, Blocked, false},
 	} {
-		d := &task{pair: &pair{here: replica(c.copies)}, decision: decision{step: Resync}}
+		d := &task{pair: &pair{here: replica(c.copies)}, step: Resync}
 		m := &Move{tasks: []*task{d}, view: view{disks: map[string]api.Disk{"a": {FreeBytes: 10}, "b": {FreeBytes: 1000}}}}
 		if m.checkSpace(map[*task]uint64{d: c.size}, map[*task]uint64{d: c.freed}); d.step != c.want || d.emptiesFirst() != c.empties {
 			t.Errorf("%s: %s (%s), empties first: %t", name, d.step, d.why, d.emptiesFirst())
@@ -71,8 +71,8 @@ func TestFullDisksStopOnlyAPlannedMove(t *testing.T) {
 		for _, node := range c.full {
 			disks[node] = api.Disk{FreeBytes: 99, ReserveBytes: 100}
 		}
-		d := &task{pair: &pair{here: replica(c.copies)}, decision: decision{step: c.step}}
-		m := &Move{Config: Config{Goal: c.goal}, tasks: []*task{d}, view: view{disks: disks}}
+		d := &task{pair: &pair{here: replica(c.copies)}, step: c.step}
+		m := &Move{Goal: c.goal, tasks: []*task{d}, view: view{disks: disks}}
 		m.checkWritable()
 		if noted := len(m.notes) > 0; d.step != c.want || noted != c.noted {
 			t.Errorf("%s: %s (%s), notes %v", name, d.step, d.why, m.notes)
@@ -81,9 +81,9 @@ func TestFullDisksStopOnlyAPlannedMove(t *testing.T) {
 }
 
 func TestDiscardsOneAtATime(t *testing.T) {
-	m := &Move{Config: Config{Goal: Goal{Discard: true}}}
+	m := &Move{Discard: true}
 	for range 3 {
-		m.tasks = append(m.tasks, &task{pair: &pair{here: replica()}, decision: decision{step: Resync}})
+		m.tasks = append(m.tasks, &task{pair: &pair{here: replica()}, step: Resync})
 	}
 	first := m.tasks[0]
 	want := func(when string, due ...*task) {

@@ -149,7 +149,7 @@ func New(ctx context.Context, cfg Config) (*Move, error) {
 
 	switch {
 	case m.peers == nil && m.Force: // the lost site may have been removed as a peer
-		m.peers = []*peer{{Peer: api.Peer{Site: "?"}}}
+		m.peers = []*peer{{Site: "?"}}
 		return m, nil
 	case m.peers == nil:
 		return nil, fault.New(fault.NotReady, "site %s follows no other site in pool %s (`%s`): a site that is to become primary needs a token of the present one",

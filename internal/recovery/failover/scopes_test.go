@@ -32,7 +32,7 @@ func TestCondensedCommandsAffectTheSameDirectories(t *testing.T) {
 }
 
 func TestRefusalKeepsToOnly(t *testing.T) {
-	m := &Move{Config: Config{Goal: Goal{Scope: pool, Only: []string{"vms/a"}}}}
+	m := &Move{Scope: pool, Only: []string{"vms/a"}}
 	m.tasks = []*task{{pair: pairAt("/a", replica()), decision: because(Blocked, "silent").try(hints.Here("failover", argument(pool), "--force"))}}
 	if err := m.obstacle(); err == nil || !strings.Contains(err.Error(), "--force --only vms/a`") {
 		t.Errorf("got %v", err)
@@ -43,9 +43,9 @@ func TestRefusalKeepsToOnly(t *testing.T) {
 // run those of earlier, and those of own have been primary all along.
 func afterForce(forced, earlier, own string) *Move {
 	west := peerNamed("west")
-	m := &Move{Config: Config{Goal: Goal{Scope: pool, Force: true}}, peers: []*peer{west}, theirs: []listing{{err: errors.New("silent")}}}
+	m := &Move{Scope: pool, Force: true, peers: []*peer{west}, theirs: []listing{{err: errors.New("silent")}}}
 	for name := range strings.FieldsSeq(forced + " " + earlier + " " + own) {
-		t := &task{pair: pairAt("/"+name, primary()), decision: decision{step: Done}}
+		t := &task{pair: pairAt("/"+name, primary()), step: Done}
 		t.there, t.peer = side{}, west
 		if slices.Contains(strings.Fields(forced), name) {
 			t.moves, t.steps = true, []Step{Force}
@@ -100,7 +100,7 @@ func TestWayBackOmitsOwnDirectoriesThatOnlyNames(t *testing.T) {
 }
 
 func TestRefusalOffersNoFailbackOfTheOtherSitesOwn(t *testing.T) {
-	m := &Move{Config: Config{Goal: Goal{Scope: pool}}}
+	m := &Move{Scope: pool}
 	wasReplaced := primary(func(s *side) { s.status.Replaced = &api.Replacement{} })
 	for _, p := range []*pair{pairAt("/a", wasReplaced), pairAt("/b", wasReplaced), pairAt("/mail", replica())} {
 		m.tasks = append(m.tasks, &task{pair: p, decision: m.decide(p), blockedRounds: 2})

@@ -18,7 +18,7 @@ func TestForbiddenStepSendsNothing(t *testing.T) {
 		"did not say so":    {Goal{Back: true, Discard: true}, Resync},
 		"without --discard": {Goal{Back: true}, Resync},
 	} {
-		m, d := &Move{Config: Config{Goal: c.goal}}, &task{pair: pairAt("/a", replica()), decision: decision{step: c.step}, tight: true}
+		m, d := &Move{Goal: c.goal}, &task{pair: pairAt("/a", replica()), step: c.step, tight: true}
 		taken, err := m.take(t.Context(), d)
 		if d.record(taken, err); !d.failed() || err == nil || !strings.Contains(err.Error(), "broken invariant") || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: failed is %t after %v, want %q", c.step, d.failed(), err, want)

@@ -10,7 +10,7 @@ import (
 )
 
 func TestAdviceForcesOnlyReplacedPrimaries(t *testing.T) {
-	m := &Move{Config: Config{Goal: Goal{Scope: pool, Force: true}}}
+	m := &Move{Scope: pool, Force: true}
 	for _, path := range []string{"/", "/a", "/a/north", "/b", "/web/1", "/web/2"} {
 		p := pairAt(path, primary(func(s *side) { s.status.Replaced = &api.Replacement{Silent: true} }))
 		if p.there = (side{}); path == "/a/north" {
@@ -30,7 +30,7 @@ func TestAdviceForcesOnlyReplacedPrimaries(t *testing.T) {
 }
 
 func TestClosedCopyAtAThirdSiteIsAnObstacle(t *testing.T) {
-	d := &task{pair: pairAt("/a", replica()), decision: decision{step: Switch}}
+	d := &task{pair: pairAt("/a", replica()), step: Switch}
 	for c, want := range map[api.PeerCopy]Step{
 		{Site: "north", Error: "not open"}:              Blocked,
 		{Site: "north", Error: "not open", Other: true}: "",
@@ -45,7 +45,7 @@ func TestClosedCopyAtAThirdSiteIsAnObstacle(t *testing.T) {
 }
 
 func TestReplacedPrimaryWithoutAContextIsNoRival(t *testing.T) {
-	peers := []*peer{{Peer: api.Peer{Site: "north"}}, {Peer: api.Peer{Site: "west"}}}
+	peers := []*peer{{Site: "north"}, {Site: "west"}}
 	rows := []api.AvailableDirectory{{Directory: "vms/a", Site: "north"}, {Directory: "vms/a", Site: "west"}}
 	for gone, want := range map[string]string{"north": "west,", "west": "north,", "": "north,west"} {
 		p := combine(pool, listing{sides: map[string]side{"/a": replica()}}, peers, make([]listing, 2), api.Available{Directories: rows}).pairs[0]

@@ -42,7 +42,7 @@ func TestDrillFindsWhatTheCheckFinds(t *testing.T) {
 		"only one domain named /": func(s *survey) { s.member("vms/db").trials = s.member("vms/web").trials },
 	} {
 		for _, action := range []Action{"", Drill} {
-			s := newWorld(t, "volumes = 'iso'\nguests.db.start = false").attach(&survey{Config: Config{Action: action}})
+			s := newWorld(t, "volumes = 'iso'\nguests.db.start = false").attach(&survey{Action: action})
 			_, err := s.check(t.Context())
 			expectError(t, err, "")
 			s.hosts = s.hosts[:1]

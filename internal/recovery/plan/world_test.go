@@ -220,7 +220,7 @@ func (h fakeHost) look(context.Context) (inventory, error) {
 	has := inventory{uuid: "of all boards", free: h.memory}
 	for name, d := range h.dirs {
 		if runs, defined := d.domains[h.name]; defined {
-			has.guests = append(has.guests, guest.Presence{Label: guest.Label{Directory: "vms/" + name}, Domain: name, Active: runs, Paused: name == h.paused})
+			has.guests = append(has.guests, guest.Presence{Directory: "vms/" + name, Domain: name, Active: runs, Paused: name == h.paused})
 		}
 	}
 	return has, nil

@@ -206,7 +206,7 @@ func (g *grouping) alike(warnings []Warning) (groups []*Cause) {
 	seen := map[key]bool{}
 	variants := map[problem]int{}
 	for i, w := range warnings {
-		k := key{problem: problem{condition: w.Condition, about: w.Subject}, variant: variant(w)}
+		k := key{condition: w.Condition, about: w.Subject, variant: variant(w)}
 		if w.Directory != "" { // warnings about different directories may be alike
 			k.about = Subject{}
 		}

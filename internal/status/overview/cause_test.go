@@ -86,7 +86,7 @@ func TestConsequencesJoinTheirCause(t *testing.T) {
 
 	alone := twenty(func(_ int, s *api.Status) { s.Mirrored, s.Synchronous = true, &api.Synchrony{State: api.Degraded} })
 	wantCommands(t, alone, "--only-at west mirror add vms/...")
-	alone.Details.Contacts.Peers = []api.Contact{{Site: "west", Reach: api.Reach{State: api.Unreachable}}}
+	alone.Details.Contacts.Peers = []api.Contact{{Site: "west", State: api.Unreachable}}
 	wantCommands(t, alone, "mirror peer list vms")
 }
 
@@ -123,7 +123,7 @@ func TestReplacedPrimaryIsNoReplica(t *testing.T) {
 func TestUnreachableSiteGetsNoCommand(t *testing.T) {
 	s := twenty(func(_ int, s *api.Status) { s.Replicas = []api.Replica{{Site: "west", State: api.ReplicaSilent}} })
 	wantCommands(t, s, "--only-at west status")
-	s.Details.Contacts.Peers = []api.Contact{{Site: "west", Reach: api.Reach{State: api.Unreachable}}}
+	s.Details.Contacts.Peers = []api.Contact{{Site: "west", State: api.Unreachable}}
 	wantCommands(t, s, "mirror peer list vms")
 }
 
@@ -144,7 +144,7 @@ func TestProtectionGoesByWhatExists(t *testing.T) {
 	var reported []api.ReportedStatus
 	s := twenty(func(i int, s *api.Status) {
 		s.Contents = &api.Contents{Images: 2, Snapshots: 2, LastSnapshot: events.InstantOf(time.Unix(1e6-int64(i)*60, 0))}
-		s.Replicas = []api.Replica{{Lag: api.Lag{Seconds: 3}}, {Lag: api.Lag{SilentFor: 99}}}
+		s.Replicas = []api.Replica{{Seconds: 3}, {SilentFor: 99}}
 		s.Backups = []api.LastBackup{{Schedule: "has made none"}}
 		switch i {
 		case 0:
@@ -255,7 +255,7 @@ func TestCommandRunsWhereItCanWork(t *testing.T) {
 	wantCommands(t, one(func(s *api.Status) { s.Quarantined = []api.Quarantine{{Image: "disk"}} }), "--only-at west failover vms/prod/0 --dry-run")
 	full := one(func(s *api.Status) { s.Followers = []api.Follower{{ID: "west.w1", FullDisk: "its disk is full"}} })
 	wantCommands(t, full, "--only-at west df")
-	full.Details.Contacts.Peers = []api.Contact{{Site: "west", Reach: api.Reach{State: api.Unreachable}}}
+	full.Details.Contacts.Peers = []api.Contact{{Site: "west", State: api.Unreachable}}
 	wantCommands(t, full, "mirror peer list vms", "--only-at west df")
 	if got := full.Causes(full.Warnings())[1].Advice; !strings.HasPrefix(got, "site west is not reached") {
 		t.Error(got)

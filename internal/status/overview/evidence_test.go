@@ -16,17 +16,17 @@ func TestWhatASurveyCovers(t *testing.T) {
 	certificate := Recorded(condition.CertificateExpires, "n2", "", "")
 	peer := Recorded(condition.PeerUnreachable, "site west", "", "")
 	primary := func(name, state string, replicas ...api.Replica) []Row {
-		return []Row{RowOfStatus(api.ReportedStatus{Status: api.Status{Name: name, Role: events.Master, State: state, Replication: api.Replication{Replicas: replicas}}})}
+		return []Row{RowOfStatus(api.ReportedStatus{Name: name, Role: events.Master, State: state, Replicas: replicas})}
 	}
 	peered := Map{Peers: []PoolPeer{{"vms", api.Peer{Site: "west"}}}}
 	unhosted := []Row{RowOf(api.Directory{Name: "vms/a", State: Stalled}, nil)}
 	silent := Map{Site: api.Site{Silent: []api.Instance{{Node: "n2", Since: events.InstantOf(now)}}}}
-	untried := Details{Contacts: api.Contacts{Peers: []api.Contact{{Site: "west", Reach: api.Reach{State: api.ContactUnknown}}}}}
+	untried := Details{Contacts: api.Contacts{Peers: []api.Contact{{Site: "west", State: api.ContactUnknown}}}}
 	filling := Recorded(condition.DiskFilling, "n1", "", "")
 	disk := func(free uint64, sampled, fullIn time.Duration) Survey {
 		return Survey{Reports: Reports{Disks: map[string]api.Disk{"n1": {TotalBytes: 1000, FreeBytes: free, Sampled: sampled.Seconds(), FullIn: fullIn.Seconds()}}}}
 	}
-	away := Details{Contacts: api.Contacts{Peers: []api.Contact{{Site: "west", Reach: api.Reach{State: api.Unreachable}}}}}
+	away := Details{Contacts: api.Contacts{Peers: []api.Contact{{Site: "west", State: api.Unreachable}}}}
 	about := func(c condition.Name) Warning { return Recorded(c, "vms/a", "", "").In("vms/a", "") }
 	unchecked := func(s api.Status) Survey {
 		s.Name = "vms/a"

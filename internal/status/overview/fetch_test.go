@@ -44,7 +44,7 @@ func TestReportsCoverTheMap(t *testing.T) {
 // While a directory moves two holders may name it: the one that is further counts.
 func TestTheFurtherHolderCounts(t *testing.T) {
 	status := func(node string, entry uint32) api.ReportedStatus {
-		return api.ReportedStatus{Status: api.Status{ID: "d", Node: node, Position: events.Mark{Position: events.At(1, entry)}}}
+		return api.ReportedStatus{ID: "d", Node: node, Position: events.Mark{Position: events.At(1, entry)}}
 	}
 	for _, order := range [][]api.ReportedStatus{{status("old", 3), status("new", 5)}, {status("new", 5), status("old", 3)}} {
 		r := Reports{Statuses: map[events.DirectoryID]api.ReportedStatus{}}

@@ -12,7 +12,7 @@ import (
 
 func TestWarningsOfAGuest(t *testing.T) {
 	at := func(host string, troubles ...api.GuestTrouble) api.GuestReport {
-		return api.GuestReport{GuestHolder: api.GuestHolder{Domain: "my web", Host: host}, Troubles: troubles}
+		return api.GuestReport{Domain: "my web", Host: host, Troubles: troubles}
 	}
 	for name, c := range map[condition.Name]struct {
 		guest    api.GuestStatus
@@ -21,7 +21,7 @@ func TestWarningsOfAGuest(t *testing.T) {
 	}{
 		condition.GuestRunsTwice:       {api.GuestStatus{Twice: []api.GuestReport{at("a"), at("b")}}, "keep the one at b, run `virsh destroy 'my web'` at host a", true},
 		condition.GuestPaused:          {api.GuestStatus{Reports: []api.GuestReport{at("a", api.GuestTrouble{Condition: "guest_paused", Detail: "vda"})}}, ": vda", true},
-		condition.GuestUnprotected:     {api.GuestStatus{GuestHolder: api.GuestHolder{Left: api.Undefined}}, "guest start vms/web", false},
+		condition.GuestUnprotected:     {api.GuestStatus{Left: api.Undefined}, "guest start vms/web", false},
 		condition.GuestDiskUnprotected: {api.GuestStatus{Unprotected: "vdb"}, "vdb", false},
 		condition.GuestUnwatched:       {api.GuestStatus{Unwatched: true}, "tidemark-guest-watch", false},
 	} {

@@ -12,7 +12,7 @@ import (
 
 func hinderedAtWest(directory string, state api.ReplicaState, kind api.HindranceKind) Row {
 	row := primaryWith(directory, api.Replica{Site: "west", State: state})
-	row.Hindrances = []api.KnownHindrance{{Site: "west", Age: 2, Hindrance: api.Hindrance{Kind: kind, Bandwidth: 1 << 20}}}
+	row.Hindrances = []api.KnownHindrance{{Site: "west", Age: 2, Kind: kind, Bandwidth: 1 << 20}}
 	return row
 }
 
@@ -21,7 +21,7 @@ func causesAtEast(rows ...Row) []Cause {
 	m := Map{
 		Site:  api.Site{Name: "east", Instances: []api.Instance{{}}},
 		Pools: []api.Pool{{Pool: "vms", Directories: len(rows)}},
-		Peers: []PoolPeer{{Pool: "vms", Peer: api.Peer{Site: "west", RemotePool: "dr"}}},
+		Peers: []PoolPeer{{Pool: "vms", Site: "west", RemotePool: "dr"}},
 	}
 	s := Survey{Map: m, Rows: rows}
 	return s.Causes(SharedWarnings(rows, m, api.Contacts{}, s.At))
@@ -100,7 +100,7 @@ func TestPausedSiteResumesItsReplicas(t *testing.T) {
 	s := Survey{Map: Map{Pools: []api.Pool{{Pool: "vms", Directories: 6}}}}
 	var warnings []Warning
 	for i := range 6 {
-		d := api.Directory{Name: fmt.Sprint("vms/d", i), Pool: "vms", Role: events.Slave, State: Mapped, Following: api.Following{Paused: i < 4}}
+		d := api.Directory{Name: fmt.Sprint("vms/d", i), Pool: "vms", Role: events.Slave, State: Mapped, Paused: i < 4}
 		s.Map.Directories = append(s.Map.Directories, d)
 		if d.Paused {
 			row := RowOf(d, &api.Status{Role: events.Slave, State: Stopped, Lag: api.Lag{Seconds: 11}})

@@ -13,7 +13,7 @@ func TestEachExposedGuestAndEachGatewayIsNamed(t *testing.T) {
 	var all []api.ReportedStatus
 	report := func(host, domain string, exposed bool, place api.GatewayPlace) {
 		var d api.ReportedStatus
-		d.Guest.Reports = []api.GuestReport{{GuestHolder: api.GuestHolder{Host: host, Domain: domain}, Exposed: exposed, Gateway: place}}
+		d.Guest.Reports = []api.GuestReport{{Host: host, Domain: domain, Exposed: exposed, Gateway: place}}
 		all = append(all, d)
 	}
 	inSite := api.GatewayPlace{InSite: true}

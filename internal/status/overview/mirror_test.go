@@ -23,7 +23,7 @@ func TestStandsStillOnPurpose(t *testing.T) {
 		{"an error", false, "error", "no link", Mirror{State: "error", Error: "no link"}, "error"},
 		{"a split brain", true, "split_brain", "parted", Mirror{State: "split_brain", Error: "parted"}, "split_brain"},
 	} {
-		d := api.Directory{Name: "vms/a", Following: api.Following{Paused: c.paused}}
+		d := api.Directory{Name: "vms/a", Paused: c.paused}
 		got := MirrorOf(d, api.Status{Role: events.Slave, State: c.state, Error: c.failed, Place: c.want.Place})
 		if got.State != c.want.State || got.Description != c.want.Description || got.Error != c.want.Error || got.Place != c.want.Place {
 			t.Errorf("%s: %+v", c.name, got)

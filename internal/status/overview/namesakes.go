@@ -23,7 +23,7 @@ func NamesakeSplit(name events.DirectoryName, n api.Namesake, order api.Order, f
 		if !TakesWrites(kept) {
 			steps = hints.Line{at.Step("mirror", "promote", "--force", at.NameOf(name)), resync}
 		}
-		choices = append(choices, api.SplitChoice{Keep: kept.Site, Remedy: hints.Remedy{Steps: steps, GivesUp: GivenUp(givenUp)}})
+		choices = append(choices, api.SplitChoice{Keep: kept.Site, Steps: steps, GivesUp: GivenUp(givenUp)})
 	}
 	if s.Theirs.Primary { // if the namesake is only a replica, keeping it is offered for the site of its primary
 		offer(s.Theirs, s.Ours, there, hints.FollowNamesake(name, n.Site))

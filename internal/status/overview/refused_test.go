@@ -22,7 +22,7 @@ func TestEvictionsAndConflictImagesAreWarnings(t *testing.T) {
 		want   condition.Name
 		do     string
 	}{
-		{api.Status{ClientsStatus: api.ClientsStatus{Evictions: []api.Eviction{{Image: "my disk"}}}}, condition.ClientEvicted, "tidemark client clear 'vms/a/my disk'"},
+		{api.Status{Evictions: []api.Eviction{{Image: "my disk"}}}, condition.ClientEvicted, "tidemark client clear 'vms/a/my disk'"},
 		{api.Status{Conflicts: []api.ConflictImage{{Image: image, Client: "host7"}}}, condition.ConflictImage, either},
 		{api.Status{Conflicts: []api.ConflictImage{{Image: image, Client: api.SoftMasterPrefix + "n2"}}}, condition.WritesRefused, either},
 		{api.Status{Conflicts: []api.ConflictImage{{Image: image, Resync: true}}}, condition.ConflictImage, remove},
@@ -38,7 +38,7 @@ func TestEvictionsAndConflictImagesAreWarnings(t *testing.T) {
 }
 
 func TestPrimaryShowsTheLagOfItsWorstReplica(t *testing.T) {
-	checkpoint := api.Replica{Site: "north", State: api.ReplicaFollowing, Lag: api.Lag{Entries: 900, Seconds: 6}}
+	checkpoint := api.Replica{Site: "north", State: api.ReplicaFollowing, Entries: 900, Seconds: 6}
 	for name, c := range map[string]struct {
 		state     api.ReplicaState
 		lag, want api.Lag
@@ -49,7 +49,7 @@ func TestPrimaryShowsTheLagOfItsWorstReplica(t *testing.T) {
 		"it died idle":  {api.ReplicaSilent, api.Lag{SilentFor: 660}, api.Lag{Seconds: 660, SilentFor: 660}, "replica west is unheard for 11m0s"},
 		"it died late":  {api.ReplicaSilent, api.Lag{Entries: 7, Seconds: 90, SilentFor: 8.2}, api.Lag{Entries: 7, Seconds: 90, SilentFor: 8.2}, "replica west is unheard for 8s"},
 	} {
-		row := primaryRow(api.Status{Replication: api.Replication{Replicas: []api.Replica{checkpoint, {Site: "west", State: c.state, Lag: c.lag}}}})
+		row := primaryRow(api.Status{Replicas: []api.Replica{checkpoint, {Site: "west", State: c.state, Lag: c.lag}}})
 		if row.ShownLag() != c.want || row.ReplicaRemark() != c.remark {
 			t.Errorf("%s: %+v, %q", name, row.ShownLag(), row.ReplicaRemark())
 		}

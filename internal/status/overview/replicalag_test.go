@@ -10,7 +10,7 @@ import (
 )
 
 func TestSiteIsNotItsOwnSuccessor(t *testing.T) {
-	row := Row{Mapping: Mapped, Mirror: Mirror{Directory: "vms/db", Role: events.Slave, Primary: "east", Successor: &events.Successor{Site: "west", Replaced: true}}}
+	row := Row{Mapping: Mapped, Directory: "vms/db", Role: events.Slave, Primary: "east", Successor: &events.Successor{Site: "west", Replaced: true}}
 	for site, names := range map[string]bool{"west": false, "north": true} {
 		s := Survey{Rows: []Row{row}}
 		s.Map.Site.Name = site

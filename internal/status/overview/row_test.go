@@ -18,7 +18,7 @@ import (
 func TestAttention(t *testing.T) {
 	line := func(state, failure string) Row {
 		return Row{
-			Mirror: Mirror{Directory: "vms/a", Primary: "west", State: state, Error: failure}, Mapping: Mapped,
+			Directory: "vms/a", Primary: "west", State: state, Error: failure, Mapping: Mapped,
 		}
 	}
 	with := func(l Row, change func(*Row)) Row {
@@ -159,7 +159,7 @@ func TestOnlyAJobThatAnErrorHasPausedNeedsAttention(t *testing.T) {
 // What a copy's files cannot take or give needs attention, with what helps at that site.
 func TestDamageNeedsAttention(t *testing.T) {
 	quarantined := api.Damage{Quarantined: []api.Quarantine{{Image: "disk0", From: events.At(4097, 12), Cause: "too large"}}}
-	unread := api.Damage{BadBlocks: api.BadBlocks{Unreadable: []api.Unreadable{{Image: "disk1", Offset: 4096, Length: 8192, Cause: "I/O error"}, {Image: "disk1"}}}}
+	unread := api.Damage{Unreadable: []api.Unreadable{{Image: "disk1", Offset: 4096, Length: 8192, Cause: "I/O error"}, {Image: "disk1"}}}
 	for _, c := range []struct {
 		role          events.Role
 		damage        api.Damage

@@ -310,7 +310,7 @@ func (s usageSum) addStreams(replies []usageReply) {
 		for id, bytes := range r.report.Usage.Streams {
 			d := s.directories[id]
 			if d != nil && !slices.ContainsFunc(d.Copies, func(c api.CopyUsage) bool { return c.Kind == api.CopyJournal }) {
-				s.addCopy(api.CopyUsage{ID: id, Kind: api.CopyJournal, Space: api.Space{JournalBytes: bytes, UsedBytes: bytes}})
+				s.addCopy(api.CopyUsage{ID: id, Kind: api.CopyJournal, JournalBytes: bytes, UsedBytes: bytes})
 			}
 		}
 	}

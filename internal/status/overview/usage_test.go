@@ -19,7 +19,7 @@ func spaceOf(s api.Space) (sum api.Space) {
 }
 
 func answered(node, service string, u api.Usage) usageReply {
-	return usageReply{Instance: api.Instance{Node: node, Service: service}, report: api.Report{Usage: &u, Disk: &api.Disk{TotalBytes: 9000, FreeBytes: 5000}}}
+	return usageReply{Node: node, Service: service, report: api.Report{Usage: &u, Disk: &api.Disk{TotalBytes: 9000, FreeBytes: 5000}}}
 }
 
 func TestUsageCountsEachFileOnce(t *testing.T) {
@@ -70,7 +70,7 @@ func TestUsageCountsEachFileOnce(t *testing.T) {
 func TestUsageNamesTheNodesThatItLacks(t *testing.T) {
 	t.Parallel()
 	failed := func(node string, err error) usageReply {
-		return usageReply{Instance: api.Instance{Node: node, Service: "journal"}, err: err}
+		return usageReply{Node: node, Service: "journal", err: err}
 	}
 	m := Map{
 		Site:        api.Site{Silent: []api.Instance{{Node: "silent", Service: "replayer"}, {Node: "without copies", Service: "notifier"}}},

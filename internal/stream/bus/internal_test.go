@@ -53,7 +53,7 @@ func TestRoomOfAnAccount(t *testing.T) {
 		replicas int
 		free     uint64
 	}{
-		"no limit":       {jetstream.AccountInfo{Tier: jetstream.Tier{Limits: jetstream.AccountLimits{MaxStore: -1}}}, 3, math.MaxInt64},
+		"no limit":       {jetstream.AccountInfo{Limits: jetstream.AccountLimits{MaxStore: -1}}, 3, math.MaxInt64},
 		"one replica":    {jetstream.AccountInfo{Tier: limited}, 1, 600},
 		"three replicas": {jetstream.AccountInfo{Tier: limited}, 3, 200},
 		"their own tier": {jetstream.AccountInfo{Tiers: map[string]jetstream.Tier{"R3": limited}}, 3, 800},

@@ -77,7 +77,7 @@ func singleSite(t *testing.T, dir string) []adoptedStream {
 
 func mustHold(t *testing.T, s *Server, want []adoptedStream) {
 	t.Helper()
-	g := grower{growth: growth{Streams: want}, cfg: s.cfg}
+	g := grower{Streams: want, cfg: s.cfg}
 	if err := g.eachStream(t.Context(), "checking", must(connectLocal(s))(t).check); err != nil {
 		t.Fatal(err)
 	}

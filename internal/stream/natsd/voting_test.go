@@ -12,7 +12,7 @@ import (
 func TestDecideOnVoting(t *testing.T) {
 	// node is one that has stopped at stamp 100, as the others have, and starts.
 	node := func(name string, changes ...func(*report)) report {
-		r := report{Node: name, storeStatus: storeStatus{Withheld: true, Unproven: true, External: 100, stampRecord: stampRecord{Stamp: 100, Seen: map[string]stamp{}}}}
+		r := report{Node: name, Withheld: true, Unproven: true, External: 100, Stamp: 100, Seen: map[string]stamp{}}
 		for _, other := range []string{"n1", "n2", "n3"} {
 			if other != name {
 				r.Seen[other], r.Members = 100, append(r.Members, jsfile.PeerID(other))
@@ -29,7 +29,7 @@ func TestDecideOnVoting(t *testing.T) {
 	votes := func(r *report) { r.Withheld = false }
 	leads := func(r *report) { r.Withheld, r.Leader, r.Peers = false, true, map[string]string{"a": "", "b": ""} }
 	empty := func(r *report) {
-		r.storeStatus = storeStatus{Empty: true, Unproven: true, stampRecord: stampRecord{Stamp: 300}}
+		r.storeStatus = storeStatus{Empty: true, Unproven: true, Stamp: 300}
 	}
 	released := func(r *report) { r.storeStatus = storeStatus{} }
 	wentBack := func(r *report) { r.Stamp, r.Unproven, r.Restarts = 300, false, []restart{{50, 300}} }
@@ -70,11 +70,11 @@ func TestDecideOnVoting(t *testing.T) {
 
 func TestOlderStoresRememberAMemberThatOpensItsStreams(t *testing.T) {
 	restored := func(name string) *Member {
-		status := storeStatus{Withheld: true, Unproven: true, stampRecord: stampRecord{Stamp: 100}}
+		status := storeStatus{Withheld: true, Unproven: true, Stamp: 100}
 		return &Member{membership: &membership{cfg: Config{Name: name, Cluster: &Cluster{}}}, voter: &voter{status: status}}
 	}
 	n1, n2, lagging := restored("n1"), restored("n2"), restored("n2")
-	lagging.voter.status = storeStatus{stampRecord: stampRecord{Stamp: 300}} // it was cut off, and kept running
+	lagging.voter.status = storeStatus{Stamp: 300} // it was cut off, and kept running
 	lagging.answerRoll(rollCall{Seen: map[string]stamp{"n1": 200}})
 	if all := (roll{n1.answerRoll(rollCall{}), lagging.answerRoll(rollCall{})}); all.decide(all[0]).doubt != older {
 		t.Error("n1 is not doubted beside a member that runs")
@@ -90,8 +90,8 @@ func TestOlderStoresRememberAMemberThatOpensItsStreams(t *testing.T) {
 
 // Its routes are down for a moment after it has opened its streams.
 func TestRestoredMemberKeepsVotingWithoutTheOneThatDecided(t *testing.T) {
-	self := report{Node: "n2", storeStatus: storeStatus{Withheld: true, Unproven: true, External: 200, stampRecord: stampRecord{Stamp: 100}}}
-	decided := report{Node: "n1", storeStatus: storeStatus{Restored: map[string]stamp{"n1": 100, "n2": 100}}}
+	self := report{Node: "n2", Withheld: true, Unproven: true, External: 200, Stamp: 100}
+	decided := report{Node: "n1", Restored: map[string]stamp{"n1": 100, "n2": 100}}
 	self.Withheld, self.Restored = false, roll{self, decided}.decide(self).doubted
 	if v := (roll{self}).decide(self); v.step != vote {
 		t.Errorf("%+v", v)
@@ -127,7 +127,7 @@ func TestNewestOfRestoredStoresGoesOn(t *testing.T) {
 		at := stamp(100 * (i + 1))
 		record := stampRecord{Stamp: at, Seen: map[string]stamp{"n1": at, "n2": at, "n3": at}}
 		delete(record.Seen, name)
-		all = append(all, report{Node: name, storeStatus: storeStatus{Withheld: true, Unproven: true, External: 900, stampRecord: record}})
+		all = append(all, report{Node: name, Withheld: true, Unproven: true, External: 900, stampRecord: record})
 	}
 	newest := all.decide(all[2])
 	if newest.step != restore {

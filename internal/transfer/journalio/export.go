@@ -99,7 +99,7 @@ func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error
 			return err
 		}
 		for _, j := range later {
-			parts = append(parts, &exporter{journal: j, ExportOptions: ExportOptions{SkipUnreadable: true}})
+			parts = append(parts, &exporter{journal: j, SkipUnreadable: true})
 		}
 	}
 

@@ -61,7 +61,7 @@ func file(t *testing.T, entries ...events.Entry) string {
 	b := []byte("# an export\n\n")
 	for i, e := range entries {
 		var err error
-		l := journaltext.Line{Position: events.At(1, uint32(i+1)), Entry: e, Named: journaltext.Named{Image: "disk"}}
+		l := journaltext.Line{Position: events.At(1, uint32(i+1)), Entry: e, Image: "disk"}
 		if b, err = l.Append(b); err != nil {
 			t.Fatal(err)
 		}

@@ -34,7 +34,7 @@ func filled() []events.Event {
 			case *[]string:
 				field.Set(reflect.ValueOf([]string{"a", "b"}))
 			case *events.ScheduleSettings:
-				field.Set(reflect.ValueOf(events.ScheduleSettings{Cron: "@daily", KeepCounts: events.KeepCounts{Daily: 7}}))
+				field.Set(reflect.ValueOf(events.ScheduleSettings{Cron: "@daily", Daily: 7}))
 			case *time.Duration, *events.Instant:
 				field.SetInt(int64(time.Hour))
 			case *string, *events.JobType, *events.JobEnding, *events.ErrorPolicy:

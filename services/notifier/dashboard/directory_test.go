@@ -197,7 +197,7 @@ func TestHistoryAndMarks(t *testing.T) {
 	s.useDetails("vms/a", at(0))
 	s.details.store("vms/a", details{
 		history: api.RetainedHistory{KeepSeconds: 3600, Reaches: &api.ResolvedPoint{Time: instant(-600)}},
-		marks:   partOf([]api.NamedPoint{{Name: "upgrade", ResolvedPoint: api.ResolvedPoint{Time: instant(-60), Position: 1<<32 | 4}}}, marksShown),
+		marks:   partOf([]api.NamedPoint{{Name: "upgrade", Time: instant(-60), Position: 1<<32 | 4}}, marksShown),
 	}, "", at(0), 0)
 	s.ApplyFailure(at(5), "no policy service answers")
 	p := s.DirectoryPage("vms/a", at(20))

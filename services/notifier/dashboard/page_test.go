@@ -43,7 +43,7 @@ func conditionsOf(f Frame) (all []condition.Name) {
 func replicaAtWest(state api.ReplicaState, silentFor float64) func(*api.Status) {
 	return func(s *api.Status) {
 		owned(s)
-		s.Mirrored, s.Replicas = true, []api.Replica{{Site: "west", State: state, Lag: api.Lag{SilentFor: silentFor}}}
+		s.Mirrored, s.Replicas = true, []api.Replica{{Site: "west", State: state, SilentFor: silentFor}}
 	}
 }
 

@@ -41,7 +41,7 @@ func TestPeersSideOfAPool(t *testing.T) {
 func TestReplacedPeer(t *testing.T) {
 	replaces := func(s *api.Status) { s.Replaces = &api.Replacement{Site: "west", Sides: &api.Split{}} }
 	s, heard := NewState(noon()), snapshot(at(0), replica("vms/a", replicaAtWest(api.ReplicaSilent, 60), replaces))
-	heard.Details.Contacts.Peers = []api.Contact{{Site: "west", Reach: api.Reach{State: api.Reachable}}}
+	heard.Details.Contacts.Peers = []api.Contact{{Site: "west", State: api.Reachable}}
 	s.ApplySnapshot(heard)
 	s.ApplyListings("vms", []api.PeerListing{{Directories: []api.PeerDirectory{{Name: "vms/a", Role: events.Master}}}}, nil, at(0))
 	if side := s.Page(Query{}, at(0)).PoolRows[0].Sides[1]; side.Holds != "1 replaced primary" || side.State.Text != "reachable" {

@@ -42,7 +42,7 @@ func newExample(now time.Time) *example {
 	e.At, e.Map = now, overview.Map{
 		Site:  api.Site{Name: "east", Instances: []api.Instance{{Node: "east", Service: events.ServiceJournal}}},
 		Pools: []api.Pool{{Pool: "vms", Directories: 2, Peers: 1}},
-		Peers: []overview.PoolPeer{{Pool: "vms", Peer: api.Peer{Site: "west", URL: "tls://west.example.org:4222"}}},
+		Peers: []overview.PoolPeer{{Pool: "vms", Site: "west", URL: "tls://west.example.org:4222"}},
 	}
 	e.mapped = api.Directory{ID: e.web.ID, Pool: "vms", Name: e.web.Name, Node: "east", State: overview.Mapped}
 	return e
@@ -92,7 +92,7 @@ func siteExamples() examples {
 	const gib = 1 << 30
 	fault := func(kind api.NATSFaultKind, of, cause string) func(*example) {
 		return func(e *example) {
-			e.Reports.NATSFaults = []overview.NodeFault{{NATSFault: api.NATSFault{Kind: kind, Of: of, Cause: cause}, Node: "east"}}
+			e.Reports.NATSFaults = []overview.NodeFault{{Kind: kind, Of: of, Cause: cause, Node: "east"}}
 		}
 	}
 	receiver := func(r api.Receiver) func(*example) {
@@ -196,7 +196,7 @@ func directoryExamples() examples {
 		condition.BackupLagging: nightly(api.LastBackup{Continuous: &api.ContinuousBackup{
 			ID: "20270104T030000Z", AgeSeconds: 600, Late: true, Error: "repository offsite: connection refused",
 		}}),
-		condition.BackupIncomplete: nightly(api.LastBackup{BackupCoverage: api.BackupCoverage{OmittedAbsent: []string{"vdb"}}}),
+		condition.BackupIncomplete: nightly(api.LastBackup{OmittedAbsent: []string{"vdb"}}),
 		condition.BackupDamaged: func(e *example) {
 			e.Reports.Repositories = []api.RepoHealth{{Repo: "offsite", Damaged: 2, Newest: "20270102T020000Z"}}
 		},
@@ -211,7 +211,7 @@ func splitOf(e *example) *api.Split {
 	s.Ours.Users, s.Theirs.Users, s.Why = []string{"gateway east"}, []string{"gateway west"}, "guests may use both sites"
 	keep := func(site, other string) api.SplitChoice {
 		step := hints.Place{Site: other}.Step("mirror", "resync", "--from", site, "--keep", site, "--keep-refused", "vms/web")
-		return api.SplitChoice{Keep: site, Remedy: hints.Remedy{Steps: hints.Line{step}}}
+		return api.SplitChoice{Keep: site, Steps: hints.Line{step}}
 	}
 	s.SetChoices(keep("west", "east"), keep("east", "west"))
 	return s
@@ -329,7 +329,7 @@ func messageOf(a overview.Assessment) string {
 }
 
 func TestWhatAMessageSaysOfGuests(t *testing.T) {
-	formerHost := api.GuestReport{GuestHolder: api.GuestHolder{Domain: "web", Host: "west"}, Stopped: true}
+	formerHost := api.GuestReport{Domain: "web", Host: "west", Stopped: true}
 	for want, change := range map[string]func(*example){
 		"Running: not known here.": func(e *example) { e.web.Guest.Unwatched, e.web.Guest.Reports = true, []api.GuestReport{formerHost} },
 		"Running: yes, at host east.": func(e *example) {
@@ -390,8 +390,8 @@ func TestTheMessageOfEachCondition(t *testing.T) {
 	for _, kind := range []api.HindranceKind{api.HindrancePaused, api.HindranceCapped, api.HindranceMirroringOff, api.HindranceDiskFull} {
 		e := newExample(now)
 		e.both(func(s *api.ReportedStatus) {
-			s.Replicas = []api.Replica{{Site: "west", State: api.ReplicaLagging, Lag: api.Lag{Seconds: 240}}}
-			s.Hindrances = []api.KnownHindrance{{Site: "west", Hindrance: api.Hindrance{Kind: kind, Bandwidth: 1 << 20}, Age: 2}}
+			s.Replicas = []api.Replica{{Site: "west", State: api.ReplicaLagging, Seconds: 240}}
+			s.Hindrances = []api.KnownHindrance{{Site: "west", Kind: kind, Bandwidth: 1 << 20, Age: 2}}
 		})
 		all.WriteString("==== at_west_" + string(kind) + "\n" + messageOf(e.assess()) + "\n")
 	}

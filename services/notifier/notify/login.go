@@ -47,7 +47,7 @@ func (s loginState) allows(isTest bool, now time.Time) bool {
 // loadLogin returns the tracker of the refusals of one login, with the state that was saved in file, if there is any.
 func loadLogin(id receiver.Login, file string, log *slog.Logger) *login {
 	l := &login{Login: id, file: file, log: log, busy: make(chan struct{}, 1)}
-	state := loginState{ReceiverLogin: api.ReceiverLogin{Account: id.Account}}
+	state := loginState{Account: id.Account}
 	if err := readJSON(file, &state); err != nil {
 		log.Warn("the record of refused logins cannot be read, so one may be repeated", "error", err)
 	}

@@ -48,7 +48,7 @@ func (f *fakeSite) kill(node string) {
 }
 
 func (f *fakeSite) restart(node string) {
-	s := &sender{origin: origin{site: "east", node: node, url: "tls://127.0.0.1:1"}, of: f, log: slog.New(slog.DiscardHandler), file: filepath.Join(f.folder, node), started: f.now.UnixNano()}
+	s := &sender{site: "east", node: node, url: "tls://127.0.0.1:1", of: f, log: slog.New(slog.DiscardHandler), file: filepath.Join(f.folder, node), started: f.now.UnixNano()}
 	s.Send = func(_ context.Context, m receiver.Message) error {
 		if slices.Contains(f.cutOff, node) {
 			return errors.New("refused")

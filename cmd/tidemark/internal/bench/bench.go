@@ -162,7 +162,7 @@ func newLocalSite(ctx context.Context, o Options, name string) (*localSite, erro
 func (s *localSite) create(ctx context.Context, size uint64) error {
 	<-s.journal.Ready()
 	_, err := s.journal.Acquire(ctx, &events.AcquireRequested{
-		Assignment: events.Assignment{Directory: benchDirectory, Role: events.Master}, Pool: "bench", Path: "/",
+		Directory: benchDirectory, Role: events.Master, Pool: "bench", Path: "/",
 	})
 	if err != nil {
 		return err

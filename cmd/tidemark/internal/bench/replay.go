@@ -60,8 +60,8 @@ func Replay(ctx context.Context, o Options) ([]Result, error) {
 // much data with fio. Each round runs all three in turn. It returns a result for each baseline, and omits the second if
 // fio is not installed.
 func (f *follower) measureRounds(ctx context.Context) ([]Result, error) {
-	reading := comparison{Result: Result{Name: "replay", Unit: "MB/s", What: "reading the same journal and dropping it"}}
-	writing := comparison{Result: Result{Name: "replay", Unit: "MB/s", What: "fio writing as much to a file with O_DIRECT, 32 at a time"}}
+	reading := comparison{Name: "replay", Unit: "MB/s", What: "reading the same journal and dropping it"}
+	writing := comparison{Name: "replay", Unit: "MB/s", What: "fio writing as much to a file with O_DIRECT, 32 at a time"}
 	_, err := exec.LookPath("fio")
 	withFio := err == nil
 	for range f.o.Rounds {
@@ -201,7 +201,7 @@ func (f *follower) follow(ctx context.Context) (time.Duration, error) {
 	go func() { ended <- s.Run(ctx) }()
 	<-s.Ready()
 	_, err = s.Acquire(ctx, &events.AcquireRequested{
-		Assignment: events.Assignment{Directory: benchDirectory, Role: events.Slave}, Pool: "bench", Path: "/",
+		Directory: benchDirectory, Role: events.Slave, Pool: "bench", Path: "/",
 	})
 	if err == nil {
 		err = awaitCommit(ctx, f.bus, head.Position)

@@ -15,7 +15,6 @@ import (
 	"golang.org/x/text/encoding/unicode"
 
 	"tidemark/cmd/tidemark/internal/server"
-	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/admin"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"
@@ -219,7 +218,7 @@ func TestSecretsAreReadHoweverTheyWereSaved(t *testing.T) {
 			}
 		}
 	}
-	if _, err := readToken(&cli{Console: term.Console{In: bytes.NewBufferString("one\ntwo\n")}}, "-"); fault.CodeOf(err) != fault.Usage || !strings.Contains(err.Error(), "standard input: it has 2 lines") {
+	if _, err := readToken(&cli{In: bytes.NewBufferString("one\ntwo\n")}, "-"); fault.CodeOf(err) != fault.Usage || !strings.Contains(err.Error(), "standard input: it has 2 lines") {
 		t.Errorf("two lines: %v", err)
 	}
 }

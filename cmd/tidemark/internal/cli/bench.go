@@ -211,7 +211,7 @@ type compareConfig struct {
 }
 
 func (c *cli) newCompare() *cobra.Command {
-	cfg := compareConfig{benchConfig: benchConfig{size: 1 << 30, duration: applier.CheckpointInterval + time.Second}}
+	cfg := compareConfig{size: 1 << 30, duration: applier.CheckpointInterval + time.Second}
 	cmd := &cobra.Command{Use: "compare", Short: "Measure rates beside qemu-nbd, nbdkit and Ceph", Long: compareHelp, Args: takes(0, 0)}
 	for _, l := range compare.Loads() {
 		cmd.Long += fmt.Sprintf("\n  %-20s%s", l.Name, l.What)

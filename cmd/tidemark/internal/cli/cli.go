@@ -60,7 +60,7 @@ func Main(timeouts server.Timeouts) {
 
 // Run runs a command line until it is done or ctx ends, and returns its exit code.
 func Run(ctx context.Context, args []string, in io.Reader, out, messages io.Writer, timeouts server.Timeouts) int {
-	c := &cli{Console: term.Console{In: in, Out: out, Messages: messages}, timeouts: timeouts}
+	c := &cli{In: in, Out: out, Messages: messages, timeouts: timeouts}
 	return c.runLine(ctx, args)
 }
 

@@ -11,7 +11,6 @@ import (
 	"testing"
 
 	"tidemark/cmd/tidemark/internal/server"
-	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/tier"
@@ -97,6 +96,6 @@ func TestDefaultTimeouts(t *testing.T) {
 
 // runCommand executes one command line with the default timeouts, and returns its exit code.
 func runCommand(ctx context.Context, args []string, in io.Reader, out, messages io.Writer) int {
-	c := &cli{Console: term.Console{In: in, Out: out, Messages: messages}, timeouts: server.DefaultTimeouts()}
+	c := &cli{In: in, Out: out, Messages: messages, timeouts: server.DefaultTimeouts()}
 	return c.runLine(ctx, args)
 }

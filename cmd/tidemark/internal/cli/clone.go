@@ -214,7 +214,7 @@ func abandonClone(ctx context.Context, c *cli, s *admin.Client, d api.Directory)
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	why := fmt.Errorf("%s cannot be built: %s", d.Name, d.ShortError())
-	removal := api.Removal{DirectoryName: events.DirectoryName{Pool: d.Pool, Path: d.Path}, Force: true}
+	removal := api.Removal{Pool: d.Pool, Path: d.Path, Force: true}
 	if err := api.DirectoryRemove.Do(ctx, s, removal); err != nil {
 		return fmt.Errorf("%w; nor is it removed again: %w", why, err)
 	}

@@ -167,8 +167,8 @@ func (c *cli) draftContext(ctx context.Context, name, tokenFile, login string) (
 		return contexts.Draft{}, err
 	}
 	return contexts.Draft{
-		Context: contexts.Context{URLs: token.URLs, Site: token.Site, SiteUUID: token.UUID, Role: token.Role},
-		Seed:    string(token.Seed), Authority: token.Authority,
+		URLs: token.URLs, Site: token.Site, SiteUUID: token.UUID, Role: token.Role,
+		Seed: string(token.Seed), Authority: token.Authority,
 	}, nil
 }
 

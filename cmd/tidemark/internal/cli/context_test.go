@@ -112,7 +112,7 @@ func TestAFlagReplacesTheWholeContext(t *testing.T) {
 	t.Setenv("TIDEMARK_CREDS", "")
 	t.Setenv("TIDEMARK_NATS_CA", "")
 	store := contexts.UserStore()
-	east := contexts.Draft{Context: contexts.Context{Name: "east", URLs: []string{"tls://127.0.0.1:1"}}, Seed: "key", Authority: "authority"}
+	east := contexts.Draft{Name: "east", URLs: []string{"tls://127.0.0.1:1"}, Seed: "key", Authority: "authority"}
 	if err := errors.Join(store.Add(east, false), store.Select("east")); err != nil {
 		t.Fatal(err)
 	}

@@ -56,7 +56,7 @@ terminal it asks first if that site still answers, or a third one has more.`)
 }
 
 func newFailback(c *cli) *cobra.Command {
-	f := &moveFlags{Goal: failover.Goal{Back: true}}
+	f := &moveFlags{Back: true}
 	cmd := c.moveCommand(f, "failback", "Make this site the primary again after a forced fail-over",
 		`Makes this site follow the site that was promoted over it, and then fails over to it as
 planned. What only this site had is kept as conflict images. If guests wrote here after

@@ -110,7 +110,7 @@ func TestFailoverDemotesNoMoreAfterAFailedSwitch(t *testing.T) {
 	scope, _ := admin.ParsePoolScope("vms")
 	loseNorth := sync.OnceFunc(func() { north.stop(t) })
 	m, err := failover.New(t.Context(), failover.Config{
-		Goal: failover.Goal{Scope: scope}, Here: here, From: admin.New(admin.Config{URL: p.east.values["nats"]}), Timeout: 12 * time.Second,
+		Scope: scope, Here: here, From: admin.New(admin.Config{URL: p.east.values["nats"]}), Timeout: 12 * time.Second,
 		Find: func(api.Peer) []*admin.Client { return nil },
 		Progress: func(stage string, _, _ int) {
 			if stage == "promoting" {

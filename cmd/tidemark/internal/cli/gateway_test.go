@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"tidemark/cmd/tidemark/internal/contexts"
-	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/tier"
 )
@@ -19,7 +18,7 @@ func startGateway(t *testing.T, args ...string) (map[string][]string, *sitetest.
 	t.Helper()
 	t.Setenv("GOMAXPROCS", "keep") // or the gateway halves those of the whole test
 	out, log, ended := sitetest.NewLog(t, "ready"), sitetest.NewLog(t, "gateway"), make(chan int, 1)
-	c := &cli{Console: term.Console{In: strings.NewReader(""), Out: out, Messages: log}, timeouts: testTimeouts(t)}
+	c := &cli{In: strings.NewReader(""), Out: out, Messages: log, timeouts: testTimeouts(t)}
 	go func() { ended <- c.runLine(t.Context(), append([]string{"gateway"}, args...)) }()
 	t.Cleanup(func() {
 		if code := <-ended; code != 0 {
@@ -39,7 +38,7 @@ func startGateway(t *testing.T, args ...string) (map[string][]string, *sitetest.
 func storeContexts(t *testing.T, urls map[string]string) contexts.Store {
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	for name, url := range urls {
-		if err := contexts.UserStore().Add(contexts.Draft{Context: contexts.Context{Name: name, URLs: []string{url}, Role: name}}, false); err != nil {
+		if err := contexts.UserStore().Add(contexts.Draft{Name: name, URLs: []string{url}, Role: name}, false); err != nil {
 			t.Fatal(err)
 		}
 	}

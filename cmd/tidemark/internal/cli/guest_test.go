@@ -4,13 +4,12 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/guest"
 )
 
 func TestOwnXMLFromStandardInput(t *testing.T) {
-	c := &cli{Console: term.Console{In: strings.NewReader("<domain><name>lodger</name></domain>\n")}}
+	c := &cli{In: strings.NewReader("<domain><name>lodger</name></domain>\n")}
 	if own, err := c.readOwnXML("-", guest.StartOptions{}); err != nil || own.Name != "lodger" {
 		t.Fatalf("%+v, %v", own, err)
 	}

@@ -117,5 +117,5 @@ func TestFlagsTakeWhatPeopleType(t *testing.T) {
 			look(sub)
 		}
 	}
-	look(newRoot(&cli{Console: term.Console{Out: io.Discard, Messages: io.Discard}}))
+	look(newRoot(&cli{Out: io.Discard, Messages: io.Discard}))
 }

@@ -213,7 +213,7 @@ func aroundRows(t *term.Table, around api.Activity) {
 		if m.Discarded > 0 {
 			what += "; " + quantity.Size(m.Discarded) + " discarded or zeroed"
 		}
-		lines = append(lines, api.Operation{ResolvedPoint: api.ResolvedPoint{Time: m.Time}, Before: m.Before, What: what})
+		lines = append(lines, api.Operation{Time: m.Time, Before: m.Before, What: what})
 	}
 	lines = append(lines, around.Operations...)
 	slices.SortStableFunc(lines, func(a, b api.Operation) int { return cmp.Compare(a.Time, b.Time) })

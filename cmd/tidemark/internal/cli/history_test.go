@@ -22,7 +22,7 @@ func TestMinutesAndOperationsAreListedInOrder(t *testing.T) {
 			{Time: minute, Before: events.At(1, 1), Writes: 2, Bytes: 1024},
 			{Time: 2 * minute, Before: events.At(1, 5), Discarded: 2048},
 		},
-		Operations: []api.Operation{{ResolvedPoint: api.ResolvedPoint{Time: minute * 3 / 2}, Before: events.At(1, 3), What: "image disk removed"}},
+		Operations: []api.Operation{{Time: minute * 3 / 2, Before: events.At(1, 3), What: "image disk removed"}},
 	})
 	if err := table.Flush(); err != nil {
 		t.Fatal(err)
@@ -40,7 +40,7 @@ func TestMinutesAndOperationsAreListedInOrder(t *testing.T) {
 func TestACloneThatCannotBeBuiltIsRemovedAgain(t *testing.T) {
 	t.Parallel()
 	url := startServe(t, "--data", t.TempDir()).values["nats"]
-	c := &cli{natsURL: url, timeout: testTimeout, timeouts: testTimeouts(t), Console: term.Console{Messages: io.Discard}}
+	c := &cli{natsURL: url, timeout: testTimeout, timeouts: testTimeouts(t), Messages: io.Discard}
 	s := c.client()
 	defer s.Close()
 	if err := api.PoolCreate.Do(t.Context(), s, api.Pool{Pool: "vms"}); err != nil {
@@ -54,7 +54,7 @@ func TestACloneThatCannotBeBuiltIsRemovedAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	d, err := api.DirectoryClone.Call(t.Context(), s, api.Clone{
-		DirectoryName: events.DirectoryName{Pool: "vms", Path: "/then"}, Source: source.ID, At: api.ResolvedPoint{Position: events.At(1<<20, 1)},
+		Pool: "vms", Path: "/then", Source: source.ID, At: api.ResolvedPoint{Position: events.At(1<<20, 1)},
 	})
 	if err == nil {
 		d, err = awaitClone(t.Context(), c, s, d)

@@ -15,7 +15,6 @@ import (
 	"syscall"
 	"testing"
 
-	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/tier"
@@ -47,7 +46,7 @@ func (s siteUnderTest) begin(t *testing.T, line string) *pipedCommand {
 	out, stdout := io.Pipe()
 	ctx, cancel := context.WithCancel(t.Context())
 	p := &pipedCommand{in, out, cancel, sitetest.NewLog(t, "command"), make(chan int, 1)}
-	c := &cli{Console: term.Console{In: stdin, Out: stdout, Messages: p.messages}, timeouts: testTimeouts(t)}
+	c := &cli{In: stdin, Out: stdout, Messages: p.messages, timeouts: testTimeouts(t)}
 	go func() {
 		p.code <- c.runLine(ctx, append(strings.Fields(line), "--nats-url", s.values["nats"], "--timeout", testTimeout.String()))
 		stdin.Close()

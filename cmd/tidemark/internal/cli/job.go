@@ -339,7 +339,7 @@ func controlCopyJob(ctx context.Context, s *admin.Client, d api.Directory, job a
 		return api.Job{}, err
 	}
 	r.JobRequest = api.JobRequest{ID: job.ID}
-	settings := api.MirrorSettings{DirectoryName: events.DirectoryName{Pool: d.Pool, Path: d.Path}}
+	settings := api.MirrorSettings{Pool: d.Pool, Path: d.Path}
 	var applied func() bool // whether job, as it was last read, shows the new setting
 	switch r.Verb {
 	case events.JobPause, events.JobResume:

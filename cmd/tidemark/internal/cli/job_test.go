@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
@@ -69,7 +68,7 @@ func TestWaitingForAJob(t *testing.T) {
 			defer stop()
 			client := admin.New(admin.Config{URL: site.Server.URL(), Timeouts: program.DefaultTimeouts()})
 			defer client.Close()
-			_, err = awaitSuccess(ctx, &cli{timeout: testTimeout, Console: term.Console{NoProgress: true}}, client, d, job(events.JobIsRunning, "", "").job)
+			_, err = awaitSuccess(ctx, &cli{timeout: testTimeout, NoProgress: true}, client, d, job(events.JobIsRunning, "", "").job)
 			if fault.CodeOf(err) != c.code || err != nil && !strings.Contains(err.Error(), c.message) {
 				t.Errorf("%v (%s), want %q (%s)", err, fault.CodeOf(err), c.message, c.code)
 			}

@@ -19,7 +19,6 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"tidemark/cmd/tidemark/internal/server"
-	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/tier"
 )
@@ -165,7 +164,7 @@ func launchServe(t testing.TB, args ...string) *serving {
 		all = append(all, "--nats-listen", "127.0.0.1:0")
 	}
 	out, in := io.Pipe()
-	c := &cli{Console: term.Console{In: strings.NewReader(""), Out: in, Messages: s.log}, timeouts: testTimeouts(t)}
+	c := &cli{In: strings.NewReader(""), Out: in, Messages: s.log, timeouts: testTimeouts(t)}
 	go func() {
 		s.code = c.runLine(ctx, all)
 		_ = in.Close()
@@ -207,7 +206,7 @@ func (s *serving) wait(t testing.TB) int {
 func tidemark(t testing.TB, in string, args ...string) (code int, out, messages string) {
 	t.Helper()
 	var o, m bytes.Buffer
-	c := &cli{Console: term.Console{In: strings.NewReader(in), Out: &o, Messages: &m}, timeouts: testTimeouts(t)}
+	c := &cli{In: strings.NewReader(in), Out: &o, Messages: &m, timeouts: testTimeouts(t)}
 	code = c.runLine(t.Context(), args)
 	return code, o.String(), m.String()
 }

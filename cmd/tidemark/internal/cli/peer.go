@@ -108,7 +108,7 @@ type peerStatus struct {
 func peerStatuses(peers []api.Peer, known api.Contacts) []peerStatus {
 	lines := make([]peerStatus, len(peers))
 	for i, p := range peers {
-		lines[i] = peerStatus{Peer: p, Reach: api.Reach{State: api.ContactUnknown}}
+		lines[i] = peerStatus{Peer: p, State: api.ContactUnknown}
 		if p.SameSite {
 			lines[i].State = api.Reachable
 		}

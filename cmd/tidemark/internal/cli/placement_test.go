@@ -67,10 +67,10 @@ func TestSizeOfOldCopies(t *testing.T) {
 // directory of that name too.
 func TestResumeIsSaidToItsSite(t *testing.T) {
 	var out bytes.Buffer
-	c := &cli{Console: term.Console{Out: &out}}
+	c := &cli{Out: &out}
 	c.site.chosen = &contexts.Context{URLs: []string{"nats://west"}}
 	c.Redirect = func(text string) string { return (&advice{cli: c, root: newRoot(&cli{})}).redirect(t.Context(), text) }
-	d := api.Directory{Name: "vms/a", Role: events.Slave, Following: api.Following{Paused: true}}
+	d := api.Directory{Name: "vms/a", Role: events.Slave, Paused: true}
 	if err := c.Show(d, func(rows *term.Table) { dirmapRows(rows, d) }); err != nil {
 		t.Fatal(err)
 	}
@@ -95,7 +95,7 @@ func TestDaemons(t *testing.T) {
 	}
 	m.Site.Instances = []api.Instance{replayer("n1"), replayer("n2"), replayer("new"), replayer("stuck")}
 	state := func(id events.DirectoryID, node string, failures, recoveries uint64) api.ReportedStatus {
-		return api.ReportedStatus{Status: api.Status{ID: id, Node: node, Failures: failures, Recoveries: recoveries}}
+		return api.ReportedStatus{ID: id, Node: node, Failures: failures, Recoveries: recoveries}
 	}
 	reports := overview.Reports{
 		Statuses: map[events.DirectoryID]api.ReportedStatus{

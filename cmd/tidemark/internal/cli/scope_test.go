@@ -11,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/cmd/tidemark/internal/flagvalue"
-	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
@@ -65,13 +64,13 @@ func TestReportOfATree(t *testing.T) {
 		r := &treeRun{}
 		r.scope, _ = admin.ParseScope("p/...")
 		for i, code := range test.codes {
-			m := &treeMember{Directory: api.Directory{Name: "p/" + "abc"[i:i+1]}}
+			m := &treeMember{Name: "p/" + "abc"[i:i+1]}
 			if r.members = append(r.members, m); code != "" {
 				m.err = failure(code, m.Name)
 			}
 		}
 		var out, messages bytes.Buffer
-		err := (&cli{Console: term.Console{Out: &out, Messages: &messages}}).reportTree(r, test.rule)
+		err := (&cli{Out: &out, Messages: &messages}).reportTree(r, test.rule)
 		if err != nil {
 			messages.WriteString(err.Error())
 		}
@@ -87,7 +86,7 @@ func TestATreeHasOneMoment(t *testing.T) {
 	if err := errors.Join(tree.Flags().Set("at", "10m ago"), one.Flags().Set("at", "9m ago")); err != nil {
 		t.Fatal(err)
 	}
-	m := treeMember{Directory: api.Directory{Name: "vms/..."}, run: &treeRun{flags: tree.Flags()}}
+	m := treeMember{Name: "vms/...", run: &treeRun{flags: tree.Flags()}}
 	if args := m.adapt(one.Flags(), []string{"vms/...@s", "x"}); *own != *first || *own == (flagvalue.PointInTime{}) || !slices.Equal(args, []string{"vms/.../@s", "x"}) {
 		t.Errorf("%q at %v", args, own)
 	}
@@ -105,7 +104,7 @@ func TestWhatTheResyncOfATreeTouches(t *testing.T) {
 		touched bool
 	}{
 		"healthy":             {resyncChoice{yields: true}, replica(overview.Replaying, ""), false},
-		"paused":              {resyncChoice{}, overview.Mirror{Role: events.Slave, State: overview.Stopped, Following: api.Following{Paused: true}}, false},
+		"paused":              {resyncChoice{}, overview.Mirror{Role: events.Slave, State: overview.Stopped, Paused: true}, false},
 		"primary is dead":     {resyncChoice{}, replica(overview.Stalled, "no contact"), false},
 		"full disk":           {resyncChoice{}, replica(overview.Errored, "no space"), false},
 		"resyncing":           {resyncChoice{}, replica(overview.Resync, ""), false},

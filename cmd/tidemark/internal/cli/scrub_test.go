@@ -298,7 +298,7 @@ func TestScrubOfThreeMasters(t *testing.T) {
 
 func TestStatusSaysHowMuchIsProven(t *testing.T) {
 	row := func(name string, s api.ScrubStatus) overview.Row {
-		return overview.Row{Mirror: overview.Mirror{Directory: name}, Mapping: overview.Mapped, Scrub: &s}
+		return overview.Row{Directory: name, Mapping: overview.Mapped, Scrub: &s}
 	}
 	rows := []overview.Row{row("vms/new", api.ScrubStatus{ProvenBytes: 1}), row("vms/old", api.ScrubStatus{ProvenBytes: 1 << 40, UnprovenBytes: 4096})}
 	var out strings.Builder

@@ -39,7 +39,7 @@ func (c *cli) omitSharedWrites(ctx context.Context, s *admin.Client, states []ov
 	for pool, split := range byPool {
 		scope, _ := admin.ParsePoolScope(pool) // policy has checked the names
 		sites, err := failover.New(ctx, failover.Config{
-			Goal: failover.Goal{Scope: scope}, Here: s, Find: c.otherSites(ctx).clientsOfPeer, Timeout: c.timeout,
+			Scope: scope, Here: s, Find: c.otherSites(ctx).clientsOfPeer, Timeout: c.timeout,
 		})
 		if err != nil {
 			continue // the hosts' figures are upper bounds

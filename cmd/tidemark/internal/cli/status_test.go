@@ -41,7 +41,7 @@ func testSite() siteStatus {
 			{Mirror: unhosted, Mapping: overview.Stalled},
 			{Mirror: broken, Mapping: overview.Mapped},
 		},
-		Peers: []overview.PoolPeer{{Pool: "vms", Peer: api.Peer{Site: "west", URL: "nats://u:secret@h:4222", Direction: events.ReceiveAndSend}}},
+		Peers: []overview.PoolPeer{{Pool: "vms", Site: "west", URL: "nats://u:secret@h:4222", Direction: events.ReceiveAndSend}},
 	}
 	alive := overview.Map{Site: api.Site{Instances: []api.Instance{{Node: "n1"}}}, Pools: site.Pools}
 	survey := overview.Survey{Map: alive, Rows: site.Directories}
@@ -68,7 +68,7 @@ func TestStatusPutsFirstWhatNeedsAttention(t *testing.T) {
 
 func TestStatusTable(t *testing.T) {
 	var out bytes.Buffer
-	c := &cli{Console: term.Console{Out: &out, Format: term.FormatTable}}
+	c := &cli{Out: &out, Format: term.FormatTable}
 	site := testSite()
 	if err := c.Show(site, site.table); err != nil {
 		t.Fatal(err)
@@ -117,7 +117,7 @@ func TestMirrorStates(t *testing.T) {
 
 func TestErrorsAreOneLine(t *testing.T) {
 	var messages bytes.Buffer
-	c := &cli{Console: term.Console{Messages: &messages, Format: term.FormatTable}}
+	c := &cli{Messages: &messages, Format: term.FormatTable}
 	c.printError(errors.New("first\n\tsecond"), nil)
 	if messages.String() != "tidemark: first second\n" {
 		t.Errorf("%q", messages.String())
@@ -171,9 +171,9 @@ func TestStatusWithoutPolicy(t *testing.T) {
 // A name with a bar must not become performance data.
 func TestCheckResultIsOneLineWithOneBar(t *testing.T) {
 	site := siteStatus{Site: siteName{Name: "east"}, worstLag: 1.5}
-	site.setAttention([]overview.Warning{{Rank: condition.Lagging, Attention: overview.Attention{What: "vms/a|x=1", Message: "two\nlines"}}})
+	site.setAttention([]overview.Warning{{Rank: condition.Lagging, What: "vms/a|x=1", Message: "two\nlines"}})
 	var out bytes.Buffer
-	err := (&cli{Console: term.Console{Out: &out}}).showCheck(checkNagios, site, nil)
+	err := (&cli{Out: &out}).showCheck(checkNagios, site, nil)
 	want := "TIDEMARK WARNING - east: vms/a¦x=1: two lines | critical=0;;0;0 warning=1;0;;0 directories=0;;;0 lag=1.5s;;;0\n"
 	if out.String() != want || !errors.Is(err, pluginStateError{pluginWarning}) {
 		t.Errorf("%q, %v", &out, err)

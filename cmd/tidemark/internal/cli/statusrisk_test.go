@@ -12,7 +12,7 @@ import (
 
 func TestStatusQualifiesADurabilityThatAServerDoesNotProvide(t *testing.T) {
 	var out bytes.Buffer
-	c := &cli{Console: term.Console{Out: &out, Format: term.FormatTable}}
+	c := &cli{Out: &out, Format: term.FormatTable}
 	site := testSite()
 	site.setAttention([]overview.Warning{overview.Recorded(condition.ServerNotSyncing, "nats s1", "it does not sync", "restart it")})
 	if err := c.Show(site, site.table); err != nil {

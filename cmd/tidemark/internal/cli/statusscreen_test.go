@@ -19,9 +19,9 @@ func TestStatusFitsOneScreen(t *testing.T) {
 		{Split: &api.Split{Peer: "west"}},
 		{FullDisk: "the disk is full"},
 		{Bytes: 99, BytesLimit: 100},
-		{Replication: api.Replication{Mirrored: true}},
+		{Mirrored: true},
 		{Schedules: []api.Schedule{{Overdue: true}}},
-		{Damage: api.Damage{Mismatches: 1}},
+		{Mismatches: 1},
 	}
 	for _, c := range []struct{ directories, pools int }{{20, 1}, {2000, 1}, {2000, 20}} {
 		var survey admin.Survey

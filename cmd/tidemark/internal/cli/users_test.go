@@ -170,7 +170,7 @@ func operate(t *testing.T, g *guarded) {
 	ask(t, api.ToSite(op.Conn()), api.PoolCreate, api.Pool{Pool: "vms"})
 	d := ask(t, api.ToSite(op.Conn()), api.DirectoryCreate, name)
 	ask(t, api.ToHost(op.Conn(), d.ID), api.ImageCreate, api.ImageCreateRequest{Image: "a", Size: 1 << 20})
-	ask(t, api.ToHost(op.Conn(), d.ID), api.SnapCreate, api.SnapCreateRequest{SnapRequest: api.SnapRequest{Image: "a", Snapshot: "s"}})
+	ask(t, api.ToHost(op.Conn(), d.ID), api.SnapCreate, api.SnapCreateRequest{Image: "a", Snapshot: "s"})
 	ask(t, api.ToSite(op.Conn()), api.MirrorDemote, name)
 	ask(t, api.ToSite(op.Conn()), api.MirrorPromote, api.Promote{DirectoryName: name})
 	images := ask(t, api.ToHost(looks.Conn(), d.ID), api.ImageList, api.Nothing{})

@@ -30,7 +30,7 @@ func read(t *testing.T, file string) string {
 }
 
 func draft(name, site string) Draft {
-	return Draft{Context: Context{Name: name, URLs: []string{"tls://" + site + "1", "tls://" + site + "2"}}, Seed: "key of " + site, Authority: "authority of " + site}
+	return Draft{Name: name, URLs: []string{"tls://" + site + "1", "tls://" + site + "2"}, Seed: "key of " + site, Authority: "authority of " + site}
 }
 
 func TestFilesArePrivateAndLeaveWithTheirContext(t *testing.T) {
@@ -71,7 +71,7 @@ func TestOneOfConcurrentAddsWinsWhole(t *testing.T) {
 	if must(t, err); read(t, c.Creds) != "key of "+c.URLs[0][6:7]+"\n" {
 		t.Errorf("%s has the %s", c.URL(), read(t, c.Creds))
 	}
-	must(t, s.Add(Draft{Context: Context{Name: "x", URLs: []string{"nats://n"}}}, true))
+	must(t, s.Add(Draft{Name: "x", URLs: []string{"nats://n"}}, true))
 	if now, _ := s.Load("x"); now.URL() != "nats://n" || now.Creds != "" {
 		t.Errorf("after it was replaced: %+v", now)
 	}

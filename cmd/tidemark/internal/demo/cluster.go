@@ -65,7 +65,7 @@ type nodeKill struct {
 func runCluster(ctx context.Context, r *runner) (outcome, error) {
 	load, size := r.newLoad(1)
 	d := &clusterDemo{runner: r, load: load}
-	d.image = events.ImageName{DirectoryName: events.DirectoryName{Pool: demoPool, Path: "/prod/db"}, Image: demoImage(0)}
+	d.image = events.ImageName{Pool: demoPool, Path: "/prod/db", Image: demoImage(0)}
 	if err := d.setUp(ctx, size); err != nil {
 		return nil, err
 	}

@@ -193,7 +193,7 @@ func (p *product) start(ctx context.Context) (err error) {
 // images to p.images.
 func (p *product) createImages(ctx context.Context, name string) error {
 	for i := range p.state.Images() {
-		image := events.ImageName{DirectoryName: events.DirectoryName{Pool: comparePool, Path: "/d" + strconv.Itoa(i)}, Image: name}
+		image := events.ImageName{Pool: comparePool, Path: "/d" + strconv.Itoa(i), Image: name}
 		if _, err := p.site.CreateImage(ctx, image, p.state.ImageBytes(p.bed.size), 0); err != nil {
 			return fmt.Errorf("create image %s: %w", image, err)
 		}

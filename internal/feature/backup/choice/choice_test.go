@@ -110,7 +110,7 @@ func TestUnreadableBackupIsNotPassedOver(t *testing.T) {
 		at        events.Instant
 		refused   bool
 	}{{"vms/db", 101 * second, true}, {"vms/db", 90 * second, false}, {"vms/web", 101 * second, false}} {
-		lost := repo.Listed{Backup: repo.Backup{ID: repo.NewID(c.directory, c.at.Time()), Time: c.at}, State: repo.Unreadable}
+		lost := repo.Listed{ID: repo.NewID(c.directory, c.at.Time()), Time: c.at, State: repo.Unreadable}
 		if _, err := Latest([]repo.Listed{sound, lost}, "vms/db", Query{}); (fault.CodeOf(err) == fault.Corrupt) != c.refused {
 			t.Errorf("%+v: %v", c, err)
 		}

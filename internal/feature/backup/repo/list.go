@@ -237,7 +237,7 @@ func (r *Repository) list(ctx context.Context, directory string, requests int) (
 		case errors.Is(err, errMissing): // since the listing, the backup was removed, or has committed and lost its pending head
 		case IsLost(err):
 			began, _ := time.Parse(timeLayout, id[:len(timeLayout)]) // only for the order
-			all[i] = Listed{Backup: Backup{ID: id, Time: events.InstantOf(began)}, State: Unreadable}
+			all[i] = Listed{ID: id, Time: events.InstantOf(began), State: Unreadable}
 		case err != nil:
 			return err
 		case directory != "" && b.Directory != directory: // another name has the same short hash

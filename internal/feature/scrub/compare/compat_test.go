@@ -7,7 +7,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/feature/scrub/compare"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/host"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
@@ -27,7 +26,7 @@ func TestEarlierReleaseVotes(t *testing.T) {
 	a.rot(5, 9)
 	site := sitetest.Start(t, "east")
 	stop, err := rpc.Serve(t.Context(), site.Bus.Conn(), site.Log, source.Server{
-		Catalog: host.Catalog{ID: directory, Store: old.Store}, Complete: func() bool { return true }, Followers: allFollowers{},
+		ID: directory, Store: old.Store, Complete: func() bool { return true }, Followers: allFollowers{},
 	}.Handlers()...)
 	r.must(err)
 	t.Cleanup(stop)

@@ -96,7 +96,7 @@ func CutAtHole(folder, logFolder string, decode StateDecoder) error {
 	name := filepath.Base(folder)
 	spans := streamSpans{}
 	err = eachBlock(folder, func(_ string, block []byte, valid int) error {
-		spans.add(checkedBlock{badBlock: badBlock{stream: name, valid: valid}, content: block})
+		spans.add(checkedBlock{stream: name, valid: valid, content: block})
 		return nil
 	})
 	stream := spans[name]

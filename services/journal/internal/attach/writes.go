@@ -294,7 +294,7 @@ func (cc *clientConn) softWrite(ctx context.Context, body []byte) error {
 	if err = cc.placeSoft(ctx, id, write, e); err != nil {
 		// A conflict image takes its name and size from this description.
 		cc.known = []clientproto.Description{{
-			Subject: clienttable.Subject{Image: id}, Name: write.Name, Size: write.Size, ObjectSize: write.ObjectSize,
+			Image: id, Name: write.Name, Size: write.Size, ObjectSize: write.ObjectSize,
 		}}
 		cc.handleUnplaced(ctx, e, err, true)
 		return nil
@@ -321,7 +321,7 @@ func (cc *clientConn) placeSoft(ctx context.Context, id events.ImageID, write cl
 		return fault.New(fault.VersionMismatch, "the image was at version %v, which is lost", write.ImageVersion)
 	}
 
-	h, err := cc.open(ctx, clienttable.Hold{Subject: clienttable.Subject{Image: id}, Mode: events.Reserving})
+	h, err := cc.open(ctx, clienttable.Hold{Image: id, Mode: events.Reserving})
 	if fault.CodeOf(err) == fault.Denied {
 		return fault.New(fault.ReadOnly, "%w", err)
 	} else if err != nil {

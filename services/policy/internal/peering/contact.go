@@ -148,7 +148,7 @@ func (c *contacts) update(peer events.PeerAdded, f func(*contact)) contact {
 	defer c.mu.Unlock()
 	known := c.byPeer[peer.Peer]
 	if known == nil {
-		known = &contact{Reach: api.Reach{State: api.ContactUnknown}, site: peer.Site, announced: map[string]api.Address{}}
+		known = &contact{State: api.ContactUnknown, site: peer.Site, announced: map[string]api.Address{}}
 		c.byPeer[peer.Peer] = known
 	}
 	f(known)
@@ -214,7 +214,7 @@ func (m *Monitor) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts
 	for _, r := range relations {
 		p := r.Peer
 		c := api.Contact{
-			Peer: p.Peer, Site: p.Site, URL: redact.URL(p.URL), Pools: r.Shared, Reach: api.Reach{State: api.ReceivesOnly},
+			Peer: p.Peer, Site: p.Site, URL: redact.URL(p.URL), Pools: r.Shared, State: api.ReceivesOnly,
 			SiteKeyRefused: p.PairingKeyOnly && m.node.Auth,
 		}
 		known := m.contacts.get(p)

@@ -31,7 +31,7 @@ type notPeerError struct{ error }
 // shared pools and key status, and also its address if the other site may follow this one. sendHello returns an error
 // unless the expected site replies. A site may react to a hello by sending its own. If answering is set, it does not.
 func (m *Monitor) sendHello(ctx context.Context, conn peerConn, answering bool) (reply api.HelloReply, err error) {
-	hello := api.Hello{Correspondents: api.Correspondents{From: m.node.Site.UUID, To: conn.relation.Site}, Answering: answering}
+	hello := api.Hello{From: m.node.Site.UUID, To: conn.relation.Site, Answering: answering}
 	for _, pool := range conn.relation.Shared {
 		hello.Pools = append(hello.Pools, conn.relation.RemoteNames[pool])
 	}

@@ -39,7 +39,7 @@ func (m *Monitor) sendLeaves(ctx context.Context, conn peerConn) {
 func (m *Monitor) sendLeave(ctx context.Context, conn peerConn, f events.PeerAdded) error {
 	pool := f.PoolThere()
 	request, err := m.dialer.Sign(api.SharedLeave.At(pool).Subject(), pool, api.Leave{
-		Correspondents: api.Correspondents{From: m.node.Site.UUID, To: conn.relation.Site}, Ending: api.Ending{Pool: pool, Token: f.Token},
+		From: m.node.Site.UUID, To: conn.relation.Site, Pool: pool, Token: f.Token,
 	})
 	if err != nil {
 		return err

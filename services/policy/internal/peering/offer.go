@@ -21,7 +21,7 @@ func (c *Pairing) offer(to, token string, own api.Endpoint) (*api.Signed, error)
 		return nil, nil //nolint:nilnil // a join needs no offer
 	}
 	signed, err := c.dialer.Sign(api.PeerJoin.Subject(), "", api.KeyOffer{
-		Correspondents: api.Correspondents{From: c.node.Site.UUID, To: to}, Endpoint: own, Token: token, PairingKey: key,
+		From: c.node.Site.UUID, To: to, Endpoint: own, Token: token, PairingKey: key,
 	})
 	return &signed, err
 }

@@ -23,7 +23,7 @@ func TestCheckBandwidth(t *testing.T) {
 		{rate: 0, earlier: true, want: "<nil>"},
 	} {
 		s := NewState()
-		s.Evolve(1, &events.InstanceAdded{Node: "a", Service: events.ServiceReplayer, Incarnation: "1", Traits: events.Traits{Ends: !c.earlier}})
+		s.Evolve(1, &events.InstanceAdded{Node: "a", Service: events.ServiceReplayer, Incarnation: "1", Ends: !c.earlier})
 		if err := s.CheckBandwidth(c.peer, c.rate); !strings.Contains(fmt.Sprint(err), c.want) {
 			t.Errorf("%+v: %v", c, err)
 		}

@@ -381,7 +381,7 @@ func (l SoftLog) MayHoldWrites() bool { return l.Writes > 0 || l.Unknown }
 func (s *State) SoftLogs(d *Directory) (all []SoftLog) {
 	for _, node := range d.SoftMasters {
 		if runs := s.serviceAlive(node, events.ServiceReplayer); runs || !s.Retired[node] {
-			all = append(all, SoftLog{SoftLog: api.SoftLog{Directory: d.ID, Node: node}, DirectoryName: d.Name, Running: runs})
+			all = append(all, SoftLog{Directory: d.ID, Node: node, DirectoryName: d.Name, Running: runs})
 		}
 	}
 	return all

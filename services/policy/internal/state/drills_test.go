@@ -22,7 +22,7 @@ func TestDrillsThatNeverReportHaveFailed(t *testing.T) {
 		}
 		s.Evolve(1, f)
 	}
-	apply(s.EndDrill(api.DrillEndRequest{Plan: "p", DrillResult: events.DrillResult{Passed: true, Guests: 1, Up: 1}}, hour))
+	apply(s.EndDrill(api.DrillEndRequest{Plan: "p", Passed: true, Guests: 1, Up: 1}, hour))
 	apply(s.BeginDrill(api.DrillBeginRequest{Plan: "p", Limit: 2 * time.Hour, OverdueAfter: -1}, 2*hour))
 	if p := s.DrillList(3 * hour)[0]; !p.Last.Passed || p.RunningSince != 2*hour || p.AgeSeconds != 7200 {
 		t.Errorf("while it runs: %+v", p)
@@ -51,9 +51,9 @@ func TestWhatDrillsStoreIsBounded(t *testing.T) {
 	}
 	for r, want := range map[api.DrillEndRequest]fault.Code{
 		{Plan: "one too many"}: fault.Busy, {}: fault.Usage, {Plan: "a\nb"}: fault.Usage,
-		{Plan: "1", DrillResult: events.DrillResult{Passed: true}}:                   fault.Usage,
-		{Plan: "1", DrillResult: events.DrillResult{Passed: true, Guests: 2, Up: 1}}: fault.Usage,
-		{Plan: "1", DrillResult: events.DrillResult{Seconds: -1}}:                    fault.Usage,
+		{Plan: "1", Passed: true}:                   fault.Usage,
+		{Plan: "1", Passed: true, Guests: 2, Up: 1}: fault.Usage,
+		{Plan: "1", Seconds: -1}:                    fault.Usage,
 	} {
 		if _, err := s.EndDrill(r, 1); fault.CodeOf(err) != want {
 			t.Errorf("%+v: %v", r, err)

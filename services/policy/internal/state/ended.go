@@ -171,7 +171,7 @@ func (s *State) RemovedAmong(f api.SharedFilter) []api.SharedDirectory {
 		}
 		history := s.identityOf(d)
 		if slices.Contains(f.Removed, history) && (f.Revived || !s.isRevived(d)) {
-			all = append(all, api.SharedDirectory{Directory: api.Directory{Pool: f.Pool, Path: d.Name.Path, Ended: end}, History: history})
+			all = append(all, api.SharedDirectory{Pool: f.Pool, Path: d.Name.Path, Ended: end, History: history})
 		}
 	}
 	for _, d := range s.Forgotten {

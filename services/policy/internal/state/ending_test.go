@@ -10,7 +10,7 @@ import (
 
 func TestDecideEnd(t *testing.T) {
 	primary := func(history string) []OfferedCopy {
-		return []OfferedCopy{{SharedDirectory: api.SharedDirectory{Directory: api.Directory{Role: events.Master}, History: history}}}
+		return []OfferedCopy{{Role: events.Master, History: history}}
 	}
 	end := &events.DirectoryEnd{Site: "east"}
 	ended := &events.DirectoryConfigured{Directory: "d", Ended: end}

@@ -10,7 +10,7 @@ import (
 func TestEndpointWhileNodesGainTheAuthority(t *testing.T) {
 	state := NewState()
 	start := func(node, url, authority string) api.Endpoint {
-		state.Evolve(1, &events.InstanceAdded{Node: node, Service: events.ServiceJournal, Incarnation: url, Traits: events.Traits{URL: url, Authority: authority}})
+		state.Evolve(1, &events.InstanceAdded{Node: node, Service: events.ServiceJournal, Incarnation: url, URL: url, Authority: authority})
 		return api.Endpoint{URL: url, Auth: authority != "", Authority: authority}
 	}
 	demand := func(node string, own, want api.Endpoint) {

@@ -10,7 +10,7 @@ import (
 // In each case node a is the owner in epoch 1, and node b has a standby in epoch 2.
 func TestCheckDecided(t *testing.T) {
 	acquire := func(node string, standby bool) events.Fact {
-		return &events.AcquireRequested{Assignment: events.Assignment{Directory: "d", Node: node, Incarnation: "1", Role: events.Master, Epoch: 3, Copy: standby}}
+		return &events.AcquireRequested{Directory: "d", Node: node, Incarnation: "1", Role: events.Master, Epoch: 3, Copy: standby}
 	}
 	fenced := append(down("a", "1"), &events.DirectoryFenced{Directory: "d", Epoch: 1})
 	for name, c := range map[string]struct {

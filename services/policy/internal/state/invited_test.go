@@ -30,7 +30,7 @@ func TestInvitationWaitsForAllNodesToBeUpgraded(t *testing.T) {
 	s := NewState()
 	current := events.Traits{Seats: true, Soft: true, FailureTimeout: events.FailureTimeout(time.Second)}
 	s.Evolve(1, &events.InstanceAdded{Node: "n1", Service: events.ServiceJournal, Traits: current})
-	s.Evolve(2, &events.InstanceAdded{Node: "n2", Service: events.ServiceJournal, Traits: events.Traits{Seats: true, Soft: true}})
+	s.Evolve(2, &events.InstanceAdded{Node: "n2", Service: events.ServiceJournal, Seats: true, Soft: true})
 	if err := s.CheckInvitationSupport(); fault.CodeOf(err) != fault.NotReady || !strings.Contains(err.Error(), "node n2") {
 		t.Errorf("with a node of release 0.2.0: %v", err)
 	}

@@ -116,7 +116,7 @@ func TestRefusedDefaults(t *testing.T) {
 		t.Errorf("beside an earlier release: %v", err)
 	}
 	for _, service := range []string{events.ServiceJournal, events.ServiceReplayer} {
-		s.fold(&events.InstanceAdded{Node: "old", Service: service, Incarnation: "2", Traits: events.Traits{Ends: true}})
+		s.fold(&events.InstanceAdded{Node: "old", Service: service, Incarnation: "2", Ends: true})
 	}
 	if err := s.setDefaults("/0", r); err != nil {
 		t.Errorf("after its upgrade: %v", err)

@@ -69,7 +69,7 @@ func TestSiteTellsTheAddressesOfAllNodes(t *testing.T) {
 	}
 	demand("nats://b:1", 0, "nats://b:1")
 	for node, url := range map[string]string{"a": "nats://a:1", "b": "nats://b:1", "c": "nats://c:1,nats://a:1", "d": "nats://127.0.0.1:1", "e": "nats://u:xxxxx@e:1"} {
-		state.Evolve(1, &events.InstanceAdded{Node: node, Service: events.ServiceJournal, Incarnation: "1", Traits: events.Traits{URL: url}})
+		state.Evolve(1, &events.InstanceAdded{Node: node, Service: events.ServiceJournal, Incarnation: "1", URL: url})
 	}
 	const all = "nats://a:1,nats://b:1,nats://c:1"
 	demand("nats://a:1", 0, all)

@@ -28,7 +28,7 @@ func dropped(path string) events.Fact { return &events.TreeDropped{Pool: "p", Pa
 
 // has is a directory of a peer.
 func has(site string, role events.Role, history string) OfferedCopy {
-	return OfferedCopy{api.SharedDirectory{Directory: api.Directory{ID: "1", Role: role}, History: history}, events.PeerAdded{Peer: site[:1], Site: site}, nil}
+	return OfferedCopy{api.SharedDirectory{ID: "1", Role: role, History: history}, events.PeerAdded{Peer: site[:1], Site: site}, nil}
 }
 
 func (s *script) classifies(path string, have ...OfferedCopy) OfferDecision {

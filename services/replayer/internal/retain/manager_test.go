@@ -25,7 +25,7 @@ func TestPagesListEveryPointOnceAndFitIntoAMessage(t *testing.T) {
 	var all, got []api.RetainedPoint
 	for i := range 9000 {
 		all = append(all, api.RetainedPoint{
-			VaultID: api.VaultID{Number: uint32(1 + i/4000)}, Position: events.Position(1 + i%4000),
+			Number: uint32(1 + i/4000), Position: events.Position(1 + i%4000),
 			LastWith: slices.Repeat([]string{strings.Repeat("n", 100)}, i%lastWithMax),
 		})
 	}

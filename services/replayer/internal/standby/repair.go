@@ -255,7 +255,7 @@ func (rp *Repairer) connect(ctx context.Context, staging *store.Store) (*follow.
 	}
 
 	return &follow.Session{
-		Parts:    follow.Parts{Dir: rp.dir, Status: rp.status, Slot: &follow.Slot{}},
+		Dir: rp.dir, Status: rp.status, Slot: &follow.Slot{},
 		Bookmark: &rp.bookmark,
 		Copy:     &follow.Copy{Copy: host.Borrow(rp.dir.Directory, staging, src.Journal, nil)},
 		Source:   src,

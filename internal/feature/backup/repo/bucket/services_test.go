@@ -153,7 +153,7 @@ func TestUnfinishedBackupIsMeasured(t *testing.T) {
 	for _, c := range []Config{{URL: "file://" + t.TempDir()}, s3Config(startS3(t))} {
 		r := initRepository(t, open(t, c))
 		b, err := backUpText(t, r)
-		all := []repo.Listed{{Backup: repo.Backup{ID: b.ID}, State: repo.Unfinished}}
+		all := []repo.Listed{{ID: b.ID, State: repo.Unfinished}}
 		must(t, errors.Join(err, r.Measure(t.Context(), all)))
 		if all[0].StoredBytes != b.StoredBytes {
 			t.Errorf("%s: %d bytes, want %d", c.URL, all[0].StoredBytes, b.StoredBytes)
