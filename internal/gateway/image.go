@@ -98,7 +98,7 @@ func (d *Directory) Lookup(ctx context.Context, image, snapshot string) (clientp
 	if err := events.CheckName(image); err != nil {
 		return clientproto.Description{}, fault.New(fault.Usage, "%w", err)
 	}
-	c := &call{Verb: clientproto.Lookup}
+	c := &call{Call: clientproto.Call{Verb: clientproto.Lookup}}
 	return callJSON[clientproto.Description](ctx, d.link, c, clientproto.Name{Image: image, Snapshot: snapshot})
 }
 
@@ -107,7 +107,7 @@ func (d *Directory) Lookup(ctx context.Context, image, snapshot string) (clientp
 func (d *Directory) Check(ctx context.Context) error {
 	l := d.link
 	// The lookup names no image. It only serves to wait for an answer from the owner.
-	_, err := callJSON[clientproto.Description](ctx, l, &call{Verb: clientproto.Lookup}, clientproto.Name{})
+	_, err := callJSON[clientproto.Description](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Lookup}}, clientproto.Name{})
 	l.mu.Lock()
 	defer l.unlock()
 	if e := &l.eviction; err == nil && e.unreported() {
@@ -184,7 +184,7 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 	})
 	var opened clientproto.Opened
 	if err == nil { // the size may have changed since the first lookup, but the hold now keeps the image from shrinking
-		lookup := &call{Verb: clientproto.Lookup, hold: i.hold}
+		lookup := &call{Call: clientproto.Call{Verb: clientproto.Lookup}, hold: i.hold}
 		opened, err = callJSON[clientproto.Opened](ctx, l, lookup, clientproto.Name{})
 	}
 	if err != nil {
@@ -223,7 +223,7 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 
 // Take acquires the right to write. Otherwise the first write acquires it.
 func (i *Image) Take(ctx context.Context) error {
-	r := &request{hold: i.hold, session: &i.session}
+	r := &request{hold: i.hold, waiter: waiter{session: &i.session}}
 	return i.link.await(ctx, &r.waiter, i.hold, func() { i.change(r) })
 }
 
@@ -364,7 +364,7 @@ func doneAfter(n uint64, done func(error)) func(error) {
 // Flush implements [nbd.Device]. It is sent after the owner has received all cached writes, and only the owner
 // acknowledges it.
 func (i *Image) Flush(ctx context.Context, done func(error)) {
-	c := &call{Verb: clientproto.Flush, hold: i.hold, waiter: i.waiter(ctx)}
+	c := &call{Call: clientproto.Call{Verb: clientproto.Flush}, hold: i.hold, waiter: i.waiter(ctx)}
 	i.start(&c.waiter, done, func() {
 		c.after = i.link.cache.last
 		i.link.dispatch(c)
@@ -409,9 +409,9 @@ func (i *Image) AsyncReads(ctx context.Context) nbd.StartRead {
 // client's write that this session must not see.
 func (i *Image) readCall(p []byte, off uint64) *call {
 	return &call{
-		Verb: clientproto.Read, Offset: off, Length: uint64(len(p)),
-		hold:    i.hold,
-		session: &i.session,
+		Call:   clientproto.Call{Verb: clientproto.Read, Offset: off, Length: uint64(len(p))},
+		hold:   i.hold,
+		waiter: waiter{session: &i.session},
 		onAnswer: func(a clientproto.Answer) error {
 			if copy(p, a.Body) != len(p) {
 				return clientproto.ErrMalformed
@@ -446,9 +446,9 @@ func (i *Image) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, 
 // with that name or id marks.
 func (i *Image) extents(ctx context.Context, bitmap string, off, length uint64) ([]nbd.Extent, error) {
 	c := &call{
-		Verb: clientproto.Extents, Offset: off, Length: length,
-		hold:    i.hold,
-		session: &i.session,
+		Call:   clientproto.Call{Verb: clientproto.Extents, Offset: off, Length: length},
+		hold:   i.hold,
+		waiter: waiter{session: &i.session},
 	}
 	return callJSON[[]nbd.Extent](ctx, i.link, c, bitmap)
 }
@@ -457,7 +457,7 @@ func (i *Image) extents(ctx context.Context, bitmap string, off, length uint64) 
 // snapshot. The owner names each bitmap as NAME@ID, or only as NAME if the owner does not support ids.
 func (i *Image) Bitmaps(ctx context.Context) (all []nbd.Bitmap) {
 	const withIDs = true
-	c := &call{Verb: clientproto.Bitmaps, hold: i.hold}
+	c := &call{Call: clientproto.Call{Verb: clientproto.Bitmaps}, hold: i.hold}
 	names, _ := callJSON[[]string](ctx, i.link, c, withIDs) // an error yields no bitmaps
 	for _, name := range names {
 		name, id, _ := strings.Cut(name, "@")
@@ -527,7 +527,7 @@ func (i *Image) Close(ctx context.Context) (err error) {
 // flush asks the owner to make all acknowledged writes durable, and waits for the answer. The flush belongs to no
 // session, so it also works after a session has been closed.
 func (l *link) flush(ctx context.Context, h *hold) error {
-	c := &call{Verb: clientproto.Flush, hold: h}
+	c := &call{Call: clientproto.Call{Verb: clientproto.Flush}, hold: h}
 	return l.await(ctx, &c.waiter, h, func() {
 		c.after = l.cache.last // the owner must first have the last write that was acknowledged under a lease
 		l.dispatch(c)

@@ -36,7 +36,7 @@ func TestOnlyAFlawlessDrillPasses(t *testing.T) {
 		"the data was":      func(r *Report) { r.DataAge.TargetSeconds = 4 },
 		"a hook has failed": func(r *Report) { r.fail(errors.New("a hook has failed")) },
 	} {
-		r := Report{Guests: []Guest{{Guest: "vms/a", State: plan.Up, UpAt: from.Add(time.Minute), Data: &Data{AgeSeconds: 5}}}}
+		r := Report{Guests: []Guest{{Result: plan.Result{Guest: "vms/a", State: plan.Up, UpAt: from.Add(time.Minute)}, Data: &Data{AgeSeconds: 5}}}}
 		change(&r)
 		r.conclude(from)
 		if got := r.result(); got.Passed != (want == "") || !says(got.Detail, want) {
@@ -49,7 +49,7 @@ func TestOnlyAFlawlessDrillPasses(t *testing.T) {
 }
 
 func TestUncheckedGuestShowsInTheResultAndMeetsNoTarget(t *testing.T) {
-	r := Report{Guests: []Guest{{State: plan.Running}}, Recovery: Measure{TargetSeconds: 60}}
+	r := Report{Guests: []Guest{{Result: plan.Result{State: plan.Running}}}, Recovery: Measure{TargetSeconds: 60}}
 	r.conclude(time.Now())
 	page, err := r.HTML(strings.Clone)
 	if text := string(page); err != nil || !r.Passed || !says(text, "1 of 1 (1 without a check") || says(text, ">met<") || says(text, "Boot and check") {
@@ -198,8 +198,8 @@ func TestTextStaysTextInThePage(t *testing.T) {
 		Plan: x, File: x, Scope: x, Site: x, Operator: x, Moment: x, Problems: xs, Notes: []string{"`" + x + "`"}, Untried: xs, DataAge: Measure{Seconds: new(0.0), TargetSeconds: 60},
 		Steps: []plan.Step{{Name: x, Guest: x, Error: x, Output: x}},
 		Guests: []Guest{{
-			Guest: x, Group: x, Domain: x, Hypervisor: x, Detail: x,
-			Data: &Data{}, Notes: xs, Networks: xs, Omitted: xs, Screenshot: []byte(x),
+			Result: plan.Result{Guest: x, Group: x, Domain: x, Hypervisor: x, Detail: x},
+			Data:   &Data{}, Notes: xs, Networks: xs, Omitted: xs, Screenshot: []byte(x),
 		}},
 	}.HTML(strings.Clone)
 	for part, want := range map[string]bool{"<script": false, "&lt;script&gt;ü": true, `src="data:image/png;base64,`: true, "FAILED": true, ">met<": true} {

@@ -320,9 +320,9 @@ func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, a
 			switch {
 			case p.client != nil:
 			case p.Site == row.Site:
-				d.consider(p, side{Role: events.Master})
+				d.consider(p, side{Directory: api.Directory{Role: events.Master}})
 			case slices.Contains(row.Followers, p.Site):
-				d.consider(p, side{Role: events.Slave})
+				d.consider(p, side{Directory: api.Directory{Role: events.Slave}})
 			}
 		}
 	}

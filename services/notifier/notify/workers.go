@@ -36,7 +36,7 @@ func (c Config) read() (all []wanted) {
 			all = append(all, wanted{Receiver: r, isHeartbeat: isHeartbeat})
 		}
 		for _, p := range problems {
-			all = append(all, wanted{ID: p.ID, Name: p.Name, isHeartbeat: isHeartbeat, problem: p.Err.Error()})
+			all = append(all, wanted{Receiver: receiver.Receiver{ID: p.ID, Name: p.Name}, isHeartbeat: isHeartbeat, problem: p.Err.Error()})
 		}
 	}
 	add(c.Receivers, false)
@@ -118,7 +118,7 @@ func (s *Service) newWorker(w wanted, others []*running) *running {
 		return r
 	}
 	messages := &sender{
-		Receiver: to, site: node.Site.Name, node: node.Name, url: node.URL, login: r.login,
+		Receiver: to, origin: origin{site: node.Site.Name, node: node.Name, url: node.URL}, login: r.login,
 		of: connection{s.deps.Conn}, log: log, file: filepath.Join(folder, w.ID), started: s.started,
 	}
 	messages.load()
