@@ -71,11 +71,19 @@ func addTasks(root *cobra.Command) {
 func helpText(cmd *cobra.Command) string {
 	cmd.Root().Flag(contextFlag).Hidden = isServe(cmd)
 	cmd.Root().Flag(onlyAtFlag).Hidden = isServe(cmd) || cmd.CommandPath() == "tidemark gateway"
-	// pflag prints this after the name of each switch, which would break scripts that read the names from the help.
-	const switchValues = "[=true|false]"
-	usage := strings.ReplaceAll(cmd.UsageString(), switchValues, strings.Repeat(" ", len(switchValues)))
-	return strings.TrimSpace(cmp.Or(cmd.Long, cmd.Short)) + "\n\n" + usage
+	for _, flags := range []*pflag.FlagSet{cmd.LocalFlags(), cmd.InheritedFlags()} {
+		flags.VisitAll(func(f *pflag.Flag) {
+			if f.Value.Type() == "bool" {
+				f.Value = plainSwitch{f.Value}
+			}
+		})
+	}
+	return strings.TrimSpace(cmp.Or(cmd.Long, cmd.Short)) + "\n\n" + cmd.UsageString()
 }
+
+// plainSwitch hides the method IsBoolFlag, for which pflag prints [=true|false] after a flag's name. That would break
+// scripts that read the names from the help.
+type plainSwitch struct{ pflag.Value }
 
 // addHelp gives every command its examples, aliases and suggestions, cobra's own commands included.
 func addHelp(c *cli, root *cobra.Command) {

@@ -119,3 +119,12 @@ func TestFlagsTakeWhatPeopleType(t *testing.T) {
 	}
 	look(newRoot(&cli{Out: io.Discard, Messages: io.Discard}))
 }
+
+// Scripts read the names of flags from the help.
+func TestHelpPrintsSwitchesWithoutValues(t *testing.T) {
+	eachCommand(newRoot(&cli{}), func(cmd *cobra.Command) {
+		if strings.Contains(helpText(cmd), "[=true") {
+			t.Errorf("the help of %q prints the values of a switch", cmd.CommandPath())
+		}
+	})
+}
