@@ -1,12 +1,13 @@
 package schedule
 
 import (
+	"cmp"
 	"regexp"
 	"strconv"
 	"strings"
 )
 
-var cronRange = regexp.MustCompile(`^(\d{1,2})(?:-(\d{1,2}))?(?:/([1-9]\d?))?$`)
+var cronRange = regexp.MustCompile(`^(\d{1,3})(?:-(\d{1,3}))?(?:/(\d{1,3}))?$`)
 
 // listLooseRanges replaces each range that wraps around, and begins or ends outside its field, by a list of its values.
 // An example is 24-6 for the hours 0 to 6. The library refuses such ranges, but earlier releases have stored them.
@@ -29,20 +30,21 @@ func listLooseRange(term string, low, high int) (values []string) {
 	if parts == nil {
 		return []string{term}
 	}
-	first, _ := strconv.Atoi(parts[1]) // the pattern admits only numbers
-	last, _ := strconv.Atoi(parts[2])
-	step, _ := strconv.Atoi(parts[3])
-	if parts[2] == "" && step > 0 { // a value with a step runs to the end of its field
-		last = high
-	} else if parts[2] == "" {
-		return []string{term}
-	}
+	// The pattern admits only numbers. A value with a step runs to the end of its field.
+	first, _ := strconv.Atoi(parts[1])
+	last, _ := strconv.Atoi(cmp.Or(parts[2], strconv.Itoa(high)))
+	step, _ := strconv.Atoi(cmp.Or(parts[3], "1"))
 	size := high - low + 1
-	wraps := first > last && last <= high && first <= last+size
-	if isLoose := first > high || last < low; !wraps || !isLoose {
+	end := last + size // as if the values went on after high
+
+	isRange := parts[2] != "" || parts[3] != ""
+	wraps := first > last && last <= high && first <= end
+	isLoose := first > high || last < low
+	stepFits := step == 1 || (step > 1 && first+step <= end) // earlier releases refuse a longer one
+	if !isRange || !wraps || !isLoose || !stepFits {
 		return []string{term}
 	}
-	for value := first; value <= last+size; value += max(step, 1) {
+	for value := first; value <= end; value += step {
 		values = append(values, strconv.Itoa((value-low)%size+low))
 	}
 	return values

@@ -105,6 +105,7 @@ func TestBadSettingsNameTheirCause(t *testing.T) {
 		"from 5s":     {{EverySeconds: 4}, {EverySeconds: 1<<32 - 1}},
 		"five fields": {{Cron: "0 0 2 * * *"}, {Cron: "daily"}, {Cron: " "}, {Cron: "@every 1s"}, {Cron: "0 2 * * * /bin/true"}},
 		"cron line":   {{Cron: "60 * * * *"}, {Cron: "*/0 * * * *"}, {Cron: "@reboot"}, {Cron: "@triggered"}, {Cron: ", * * * *"}},
+		"range":       {{Cron: "0 24-2/3 * * *"}, {Cron: "0 24-2/0 * * *"}, {Cron: "0 24 * * *"}},
 		"no date":     {{Cron: "0 0 30 2 *"}},
 		"of its own":  {{Cron: "CRON_TZ=UTC 0 2 * *"}},
 		"longer":      {{Cron: strings.Repeat("1,", 200) + "1 * * * *"}},
