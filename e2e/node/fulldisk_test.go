@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/nbd/wire"
+	"tidemark/internal/status/condition"
 	"tidemark/services/journal"
 )
 
@@ -125,6 +126,8 @@ func TestDiskFilledBySomethingElse(t *testing.T) {
 		t.Fatal(err)
 	}
 	hog := s.FillDisk()
+	// A write that comes before the site's next measurement reaches NATS, and then waits until there is space.
+	s.AwaitCritical(condition.DiskFull, "vms/prod")
 	began := time.Now()
 	if err := conn.WriteAt(ctx, block(1), 1<<20, true); !errors.Is(err, wire.ENOSPC) {
 		t.Errorf("a write to a full disk: %v", err)
