@@ -27,6 +27,7 @@
 //     conflicting message (replicated.go).
 //   - The end of a stream, the last message of a subject and the absence of a message are accepted only from a leader
 //     with recent contact to a majority. That depends on timing, so it is no proof: only an accepted write is.
+//     So a writer that is told of an end before its own last message looks for that message for a few seconds.
 //   - The leader serves the readers, which move to each new leader (roaming.go).
 package bus
 

@@ -41,6 +41,9 @@ type Log struct {
 	frozen         atomic.Bool  // see Frozen
 	// pendingSince is when the pending append to a cluster began; nil: there is none.
 	pendingSince atomic.Pointer[time.Time]
+	// lastAppend is the newest message that a cluster has acknowledged to this Log; nil: there is none.
+	lastAppend   atomic.Pointer[appended]
+	staleTimeout time.Duration // the constant, except in tests
 
 	// kept is the part of held that is only history, keptBelow the sequence where history ends, and granted the space for
 	// history beyond the limit; see history.go.
@@ -144,7 +147,7 @@ func (b *Bus) ExistingLog(ctx context.Context, name string) (*Log, error) {
 	}
 	info := stream.CachedInfo()
 	l := &Log{
-		bus: b, name: name, stream: stream, created: info.Created,
+		bus: b, name: name, stream: stream, created: info.Created, staleTimeout: staleTimeout,
 		direct: direct{dial: b.dial, key: b.key, newInbox: b.nc.NewInbox, stream: name},
 	}
 	state := stateOf(info)

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
@@ -25,6 +26,11 @@ import (
 // electionTimeout is how long a leader election may leave an append unanswered.
 const electionTimeout = 4 * time.Second
 
+// staleTimeout is how long a replaced leader may pass for the current one. When it wakes from a pause, it reads the
+// replies that its followers sent before the pause, and takes them for a new contact. That lasts for contactTimeout, and
+// longer on a busy machine.
+const staleTimeout = 3 * contactTimeout
+
 // appendReplicated stores a message after the sequence last in a replicated stream. It resends the message until the
 // message is known to be stored or refused. The expected sequence keeps a resent message from being stored twice. If
 // ctx ends or the connection is closed first, it returns [ErrUndecided].
@@ -33,7 +39,7 @@ func (l *Log) appendReplicated(ctx context.Context, subject string, data []byte,
 	began := time.Now()
 	mayBeStored := false
 	l.pendingSince.Store(&began)
-	err := l.bus.retryUntilSettled(ctx, l.name, func(ctx context.Context) error {
+	send := func(ctx context.Context) error {
 		err := l.appendOnce(ctx, subject, data, last)
 		switch {
 		case noResponders(err):
@@ -48,11 +54,57 @@ func (l *Log) appendReplicated(ctx context.Context, subject string, data []byte,
 		}
 		mayBeStored = true
 		return err
-	})
-	if unsettled(err) || errors.Is(err, nats.ErrConnectionClosed) {
+	}
+
+	err := l.bus.retryUntilSettled(ctx, l.name, send)
+	for errors.Is(err, ErrRolledBack) {
+		if err = l.confirmLastAppend(ctx, last); err != nil {
+			break
+		}
+		err = l.bus.retryUntilSettled(ctx, l.name, send)
+	}
+	switch {
+	case err == nil:
+		l.lastAppend.Store(&appended{sequence: last + 1, sum: xxhash.Sum64(data)})
+	case unsettled(err), errors.Is(err, nats.ErrConnectionClosed):
 		return fmt.Errorf("%w: %w", ErrUndecided, err)
 	}
 	return err
+}
+
+// appended identifies a message that a replicated stream has acknowledged.
+type appended struct {
+	sequence uint64
+	sum      uint64 // of its data
+}
+
+// confirmLastAppend examines a reply that the stream ends before the sequence last. It returns nil if the reply was
+// stale, and [ErrRolledBack] unless it can prove that.
+//
+// The proof is this log's own message at last. A stream that merely reaches last again proves nothing: it may have lost
+// that message, and another writer may have continued it. An append would then join two histories.
+func (l *Log) confirmLastAppend(ctx context.Context, last uint64) error {
+	own := l.lastAppend.Load()
+	if own == nil || own.sequence != last {
+		return ErrRolledBack
+	}
+	began := time.Now()
+	return l.bus.retryUntilSettled(ctx, l.name, func(ctx context.Context) error {
+		mayBeStale := time.Since(began) < l.staleTimeout
+		m, err := l.stream.GetMsg(ctx, last)
+		missing := errors.Is(err, jetstream.ErrMsgNotFound)
+		switch {
+		case missing && mayBeStale:
+			return errUnsettled
+		case missing:
+			return ErrRolledBack
+		case err != nil:
+			return streamError(err)
+		case xxhash.Sum64(m.Data) != own.sum:
+			return ErrRolledBack
+		}
+		return nil
+	})
 }
 
 // explainNoResponders finds out why no server was listening for a publish to a stream. It returns [ErrNotFound] if the
