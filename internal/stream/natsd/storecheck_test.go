@@ -197,6 +197,21 @@ func TestStreamThatTheServerFailsToOpenStays(t *testing.T) {
 	}
 }
 
+// The server deletes a stream only after errors that no file can provoke, so this test deletes it in the server's place.
+func TestStreamThatAFailedStartDeletesIsPutBack(t *testing.T) {
+	t.Parallel()
+	dir, blocks, last := stoppedJournal(t, 1<<18)
+	failure := errors.New("cannot open the stream")
+	err := config(dir).store().Protect(func() (bool, error) { return true, errors.Join(failure, os.RemoveAll(filepath.Dir(blocks))) })
+	if !errors.Is(err, failure) {
+		t.Errorf("the start: %v", err)
+	}
+	if !must(HasStream(dir, testStream))(t) {
+		t.Error("the stream is missing after the failed start")
+	}
+	connect(t, start(t, config(dir))).mustHold(1, last)
+}
+
 func TestPinsOutlastAKillAndEndWithTheStart(t *testing.T) {
 	t.Parallel()
 	dir, blocks, last := stoppedJournal(t, 1<<18)
