@@ -49,7 +49,7 @@ type OtherCopies struct {
 	// Better is the copy that the promotion would pass over: a primary, or else the replica that has the most, if that is
 	// more than here. It is zero if there is none.
 	Better api.PeerCopy
-	// MayWrite are the peers that are primary, or have not answered.
+	// MayWrite are the peers that are primary of a directory of this name, or have not answered.
 	MayWrite []string
 }
 
@@ -84,7 +84,10 @@ func (c *Client) AskPeers(ctx context.Context, d api.Directory) (others OtherCop
 		return others, err
 	}
 	knownNotToWrite := func(site string) bool {
-		return slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.Site == site && p.Error == "" && !p.TakesWrites() })
+		p, asked := lists.Find(copies, func(p api.PeerCopy) bool { return p.Site == site })
+		// The primary of a namesake counts too, because guests find their disks by name.
+		writes := p.Role == events.Master && !p.Replaced
+		return asked && p.Error == "" && !writes
 	}
 	others.MayWrite = slices.DeleteFunc(others.MayWrite, knownNotToWrite)
 
