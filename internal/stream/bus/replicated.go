@@ -28,7 +28,7 @@ const electionTimeout = 4 * time.Second
 
 // staleTimeout is how long a replaced leader may pass for the current one. When it wakes from a pause, it reads the
 // replies that its followers sent before the pause, and takes them for a new contact. That lasts for contactTimeout, and
-// longer on a busy machine.
+// longer on a busy machine. Neither depends on the site's failure timeout.
 const staleTimeout = 3 * contactTimeout
 
 // appendReplicated stores a message after the sequence last in a replicated stream. It resends the message until the
@@ -136,15 +136,22 @@ func (b *Bus) messageAfter(ctx context.Context, stream string, last uint64) (*je
 	if err != nil {
 		return nil, streamError(err)
 	}
-	switch end := s.CachedInfo().State.LastSeq; {
-	case end < last:
+	state := s.CachedInfo().State
+	switch {
+	case state.LastSeq < last:
 		return nil, ErrRolledBack
-	case end == last:
+	case state.LastSeq == last:
 		return nil, errUnsettled
 	}
+
 	m, err := s.GetMsg(ctx, last+1)
-	if errors.Is(err, jetstream.ErrMsgNotFound) {
+	missing := errors.Is(err, jetstream.ErrMsgNotFound)
+	mayBeRemoved := state.FirstSeq > last+1 || state.NumDeleted > 0
+	switch {
+	case missing && mayBeRemoved:
 		return nil, ErrOvertaken
+	case missing: // a replaced leader has answered, or the message was removed just now; the next state shows which
+		return nil, errUnsettled
 	}
 	return m, streamError(err)
 }

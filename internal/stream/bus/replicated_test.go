@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -19,13 +19,14 @@ import (
 // Its stream ends at the first message.
 type wokenLeader struct {
 	jetstream.JetStream
-	answers   int  // how many more requests it answers
-	alsoStore bool // the current leader gets the messages that this one refuses
+	answers   string // who answers the next requests: w for this leader, and . for the current one
+	alsoStore bool   // the current leader gets the messages that this one refuses
 }
 
 func (w *wokenLeader) answersFirst() bool {
-	w.answers--
-	return w.answers >= 0
+	first := strings.HasPrefix(w.answers, "w")
+	w.answers = w.answers[min(1, len(w.answers)):]
+	return first
 }
 
 func (w *wokenLeader) PublishMsg(ctx context.Context, m *nats.Msg, opts ...jetstream.PublishOpt) (*jetstream.PubAck, error) {
@@ -65,17 +66,18 @@ func TestAppendAfterAnEarlyEnd(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		leader  wokenLeader
-		stream  []string      // what the stream really has
+		stream  string        // the messages that the stream really has, a letter for each
 		timeout time.Duration // for stale replies
 		want    error
-		after   []string
+		after   string
 	}{
-		"one stale reply":          {wokenLeader{answers: 2}, []string{"a", "b"}, time.Hour, nil, []string{"a", "b", "c"}},
-		"many stale replies":       {wokenLeader{answers: 9}, []string{"a", "b"}, time.Hour, nil, []string{"a", "b", "c"}},
-		"stored despite a refusal": {wokenLeader{answers: 2, alsoStore: true}, []string{"a", "b"}, time.Hour, nil, []string{"a", "b", "c"}},
-		"overtaken meanwhile":      {wokenLeader{answers: 2}, []string{"a", "b", "x"}, time.Hour, ErrOvertaken, []string{"a", "b", "x"}},
-		"lost":                     {wokenLeader{}, []string{"a"}, 0, ErrRolledBack, []string{"a"}},
-		"lost and continued":       {wokenLeader{answers: 2}, []string{"a", "x"}, time.Hour, ErrRolledBack, []string{"a", "x"}},
+		"one stale reply":          {wokenLeader{answers: "ww"}, "ab", time.Hour, nil, "abc"},
+		"many stale replies":       {wokenLeader{answers: "wwwwwwwww"}, "ab", time.Hour, nil, "abc"},
+		"stored despite a refusal": {wokenLeader{answers: "ww", alsoStore: true}, "ab", time.Hour, nil, "abc"},
+		"stored, and then denied":  {wokenLeader{answers: "ww...www", alsoStore: true}, "ab", time.Hour, nil, "abc"},
+		"overtaken meanwhile":      {wokenLeader{answers: "ww"}, "abx", time.Hour, ErrOvertaken, "abx"},
+		"lost":                     {wokenLeader{}, "a", 20 * time.Millisecond, ErrRolledBack, "a"},
+		"lost and continued":       {wokenLeader{answers: "ww"}, "ax", time.Hour, ErrRolledBack, "ax"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -108,8 +110,8 @@ func TestAppendAfterAnEarlyEnd(t *testing.T) {
 			must(js.DeleteStream(ctx, "LOG"))
 			stream, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: "LOG", Subjects: []string{"log"}})
 			must(err)
-			for _, text := range c.stream {
-				_, err = js.Publish(ctx, "log", []byte(text))
+			for _, letter := range []byte(c.stream) {
+				_, err = js.Publish(ctx, "log", []byte{letter})
 				must(err)
 			}
 			leader.answers = c.leader.answers
@@ -120,13 +122,13 @@ func TestAppendAfterAnEarlyEnd(t *testing.T) {
 
 			info, err := stream.Info(ctx)
 			must(err)
-			var after []string
+			var after []byte
 			for i := range info.State.LastSeq {
 				m, err := stream.GetMsg(ctx, i+1)
 				must(err)
-				after = append(after, string(m.Data))
+				after = append(after, m.Data...)
 			}
-			if !slices.Equal(after, c.after) {
+			if string(after) != c.after {
 				t.Errorf("the stream has %q, want %q", after, c.after)
 			}
 		})
