@@ -19,7 +19,7 @@ import (
 // Its stream ends at the first message.
 type wokenLeader struct {
 	jetstream.JetStream
-	answers   string // who answers the next requests: w for this leader, and . for the current one
+	answers   string // the leader that answers each of the next requests: w for this one, and . for the current one
 	alsoStore bool   // the current leader gets the messages that this one refuses
 }
 
