@@ -16,17 +16,16 @@ type cronField struct {
 	names     string // of the values from low on
 }
 
-var cronFields = [5]cronField{
-	{0, 59, ""},
-	{0, 23, ""},
-	{1, 31, ""},
-	{1, 12, "jan feb mar apr may jun jul aug sep oct nov dec"},
-	{0, 7, "sun mon tue wed thu fri sat"},
-}
-
 // listLooseRanges replaces each range that wraps around, and begins or ends outside its field, by a list of its values.
 // An example is 24-6 for the hours 0 to 6. The library refuses such ranges, but earlier releases have stored them.
 func listLooseRanges(fields []string) string {
+	cronFields := [5]cronField{
+		{0, 59, ""},
+		{0, 23, ""},
+		{1, 31, ""},
+		{1, 12, "jan feb mar apr may jun jul aug sep oct nov dec"},
+		{0, 7, "sun mon tue wed thu fri sat"},
+	}
 	var line []string
 	for i, field := range fields {
 		var terms []string
