@@ -46,7 +46,10 @@ func (f cronField) listLooseRange(term string) (values []string) {
 	}
 	first := f.value(parts[1])
 	last := f.value(cmp.Or(parts[2], strconv.Itoa(f.high))) // a value with a step runs to the end of its field
-	step, _ := strconv.Atoi(cmp.Or(parts[3], "1"))          // 0 if it is no number
+	step, err := strconv.Atoi(cmp.Or(parts[3], "1"))
+	if err != nil {
+		return []string{term}
+	}
 	size := f.high - f.low + 1
 	end := last + size // as if the values went on after high
 	count := end - first + 1
