@@ -31,6 +31,10 @@ const electionTimeout = 4 * time.Second
 // longer on a busy machine. Neither depends on the site's failure timeout.
 const staleTimeout = 3 * contactTimeout
 
+// errDenied is a reply that a stream lacks a message, although its state counts that message. Either a replaced leader
+// has answered, or the message was removed just now, or the leader cannot read it.
+var errDenied = fmt.Errorf("%w: it denies a message that the stream counts", errUnsettled)
+
 // appendReplicated stores a message after the sequence last in a replicated stream. It resends the message until the
 // message is known to be stored or refused. The expected sequence keeps a resent message from being stored twice. If
 // ctx ends or the connection is closed first, it returns [ErrUndecided].
@@ -38,6 +42,7 @@ func (l *Log) appendReplicated(ctx context.Context, subject string, data []byte,
 	defer l.pendingSince.Store(nil)
 	began := time.Now()
 	mayBeStored := false
+	var firstDenial time.Time
 	l.pendingSince.Store(&began)
 	send := func(ctx context.Context) error {
 		err := l.appendOnce(ctx, subject, data, last)
@@ -53,6 +58,13 @@ func (l *Log) appendReplicated(ctx context.Context, subject string, data []byte,
 			}
 		}
 		mayBeStored = true
+		switch {
+		case !errors.Is(err, errDenied):
+		case firstDenial.IsZero():
+			firstDenial = time.Now()
+		case time.Since(firstDenial) >= l.staleTimeout: // the message is unreadable, and no retry gets past it
+			return ErrOvertaken
+		}
 		return err
 	}
 
@@ -129,8 +141,9 @@ func (l *Log) checkRefusal(ctx context.Context, data []byte, last uint64) error 
 }
 
 // messageAfter returns the message at the sequence last+1, which is the reason why the stream has refused an append
-// after last. It returns errUnsettled, which asks for a retry, if that message is not committed yet. It returns
-// [ErrOvertaken] if the message has been removed since, and [ErrRolledBack] if the stream ends even before last.
+// after last. It returns errUnsettled if that message is not committed yet, and errDenied if the stream counts it but
+// does not deliver it. Both ask for a retry. It returns [ErrOvertaken] if the message has been removed since, and
+// [ErrRolledBack] if the stream ends even before last.
 func (b *Bus) messageAfter(ctx context.Context, stream string, last uint64) (*jetstream.RawStreamMsg, error) {
 	s, err := b.js.Stream(ctx, stream)
 	if err != nil {
@@ -150,8 +163,8 @@ func (b *Bus) messageAfter(ctx context.Context, stream string, last uint64) (*je
 	switch {
 	case missing && mayBeRemoved:
 		return nil, ErrOvertaken
-	case missing: // a replaced leader has answered, or the message was removed just now; the next state shows which
-		return nil, errUnsettled
+	case missing:
+		return nil, errDenied
 	}
 	return m, streamError(err)
 }

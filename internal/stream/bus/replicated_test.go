@@ -19,8 +19,9 @@ import (
 // Its stream ends at the first message.
 type wokenLeader struct {
 	jetstream.JetStream
-	answers   string // the leader that answers each of the next requests: w for this one, and . for the current one
-	alsoStore bool   // the current leader gets the messages that this one refuses
+	answers    string // the leader that answers each of the next requests: w for this one, and . for the current one
+	alsoStore  bool   // the current leader gets the messages that this one refuses
+	unreadable uint64 // the sequence of a message that the current leader counts, but cannot read
 }
 
 func (w *wokenLeader) answersFirst() bool {
@@ -55,7 +56,7 @@ type wokenStream struct {
 }
 
 func (s wokenStream) GetMsg(ctx context.Context, seq uint64, opts ...jetstream.GetMsgOpt) (*jetstream.RawStreamMsg, error) {
-	if seq > 1 && s.leader.answersFirst() {
+	if seq == s.leader.unreadable || (seq > 1 && s.leader.answersFirst()) {
 		return nil, jetstream.ErrMsgNotFound
 	}
 	return s.Stream.GetMsg(ctx, seq, opts...)
@@ -76,6 +77,7 @@ func TestAppendAfterAnEarlyEnd(t *testing.T) {
 		"stored despite a refusal": {wokenLeader{answers: "ww", alsoStore: true}, "ab", time.Hour, nil, "abc"},
 		"stored, and then denied":  {wokenLeader{answers: "ww...www", alsoStore: true}, "ab", time.Hour, nil, "abc"},
 		"overtaken meanwhile":      {wokenLeader{answers: "ww"}, "abx", time.Hour, ErrOvertaken, "abx"},
+		"overtaken by damage":      {wokenLeader{unreadable: 3}, "abx", 20 * time.Millisecond, ErrOvertaken, "abx"},
 		"lost":                     {wokenLeader{}, "a", 20 * time.Millisecond, ErrRolledBack, "a"},
 		"lost and continued":       {wokenLeader{answers: "ww"}, "ax", time.Hour, ErrRolledBack, "ax"},
 	} {
@@ -116,6 +118,7 @@ func TestAppendAfterAnEarlyEnd(t *testing.T) {
 			}
 			leader.answers = c.leader.answers
 			leader.alsoStore = c.leader.alsoStore
+			leader.unreadable = c.leader.unreadable
 			if _, err := l.Append(ctx, "log", []byte("c"), 2); !errors.Is(err, c.want) {
 				t.Errorf("append: %v, want %v", err, c.want)
 			}
