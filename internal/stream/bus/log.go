@@ -292,7 +292,7 @@ func (l *Log) Account() *diskspace.Account { return l.bus.space.Account() }
 //   - [ErrOvertaken]: another writer has continued the log, and this one is fenced.
 //   - [ErrRolledBack]: the log ends before last, so it has lost acknowledged messages.
 //   - [ErrFull]: nothing was stored, and the same append may be retried.
-//   - [ErrUndecided], with [ErrNoQuorum] in a cluster: ctx ended before the lookup succeeded.
+//   - [ErrUndecided]: the lookup has failed. In a cluster, it comes with [ErrNoQuorum] if ctx ended first.
 func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint64) (uint64, error) {
 	if err := l.bus.checkLogSpace(); err != nil {
 		return 0, fmt.Errorf("append to %s: %w", l.name, err)

@@ -31,13 +31,10 @@ const electionTimeout = 4 * time.Second
 // longer on a busy machine. Neither depends on the site's failure timeout.
 const staleTimeout = 3 * contactTimeout
 
-// errDenied is a reply that a stream lacks a message, although its state counts that message. Either a replaced leader
-// has answered, or the message was removed just now, or the leader cannot read it.
-var errDenied = fmt.Errorf("%w: it denies a message that the stream counts", errUnsettled)
-
 // appendReplicated stores a message after the sequence last in a replicated stream. It resends the message until the
 // message is known to be stored or refused. The expected sequence keeps a resent message from being stored twice. If
-// ctx ends or the connection is closed first, it returns [ErrUndecided].
+// ctx ends or the connection is closed first, it returns [ErrUndecided]. So it does if the message after last stays
+// unreadable, because that message may be its own.
 func (l *Log) appendReplicated(ctx context.Context, subject string, data []byte, last uint64) error {
 	defer l.pendingSince.Store(nil)
 	began := time.Now()
@@ -60,10 +57,11 @@ func (l *Log) appendReplicated(ctx context.Context, subject string, data []byte,
 		mayBeStored = true
 		switch {
 		case !errors.Is(err, errDenied):
+			firstDenial = time.Time{}
 		case firstDenial.IsZero():
 			firstDenial = time.Now()
-		case time.Since(firstDenial) >= l.staleTimeout: // the message is unreadable, and no retry gets past it
-			return ErrOvertaken
+		case time.Since(firstDenial) >= l.staleTimeout: // no replaced leader answers for so long
+			return fmt.Errorf("%w: the leader cannot read message %d", ErrUndecided, last+1)
 		}
 		return err
 	}
@@ -199,8 +197,7 @@ func (c *condition) message(stream, subject string, data []byte) *nats.Msg {
 
 // conflictingMessage returns the message because of which a stream has refused a conditional publish. It returns
 // errUnsettled, which asks for a retry, if no such message is committed yet, and [ErrOvertaken] if the message has been
-// removed since. For a condition on the whole stream, it returns [ErrRolledBack] if the stream ends before the expected
-// sequence.
+// removed since. For a condition on the whole stream, the errors are those of [Bus.messageAfter].
 func (b *Bus) conflictingMessage(ctx context.Context, stream string, cond *condition) (*jetstream.RawStreamMsg, error) {
 	if cond.subject == "" {
 		return b.messageAfter(ctx, stream, cond.last)

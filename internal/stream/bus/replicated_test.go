@@ -77,7 +77,8 @@ func TestAppendAfterAnEarlyEnd(t *testing.T) {
 		"stored despite a refusal": {wokenLeader{answers: "ww", alsoStore: true}, "ab", time.Hour, nil, "abc"},
 		"stored, and then denied":  {wokenLeader{answers: "ww...www", alsoStore: true}, "ab", time.Hour, nil, "abc"},
 		"overtaken meanwhile":      {wokenLeader{answers: "ww"}, "abx", time.Hour, ErrOvertaken, "abx"},
-		"overtaken by damage":      {wokenLeader{unreadable: 3}, "abx", 20 * time.Millisecond, ErrOvertaken, "abx"},
+		"another's is unreadable":  {wokenLeader{unreadable: 3}, "abx", 20 * time.Millisecond, ErrUndecided, "abx"},
+		"its own is unreadable":    {wokenLeader{answers: "w", alsoStore: true, unreadable: 3}, "ab", 20 * time.Millisecond, ErrUndecided, "abc"},
 		"lost":                     {wokenLeader{}, "a", 20 * time.Millisecond, ErrRolledBack, "a"},
 		"lost and continued":       {wokenLeader{answers: "ww"}, "ax", time.Hour, ErrRolledBack, "ax"},
 	} {

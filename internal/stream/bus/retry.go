@@ -36,6 +36,10 @@ const (
 // that a majority may never hold.
 var errUnsettled = errors.New("the reply does not come from a current leader")
 
+// errDenied is a reply that a stream lacks a message, although its state counts that message. Either a replaced leader
+// has answered, or the message was removed just now, or the leader cannot read it.
+var errDenied = errors.New("the stream denies a message that it counts")
+
 // unsettled reports whether an error leaves the outcome of a request to a cluster open, so that a retry may have
 // another result. Examples are a timeout, a lost connection and a stream without a leader.
 func unsettled(err error) bool {
@@ -44,7 +48,7 @@ func unsettled(err error) bool {
 		return true
 	}
 	transient := []error{
-		errUnsettled, errDirect, ErrNoQuorum, context.DeadlineExceeded, context.Canceled,
+		errUnsettled, errDenied, errDirect, ErrNoQuorum, context.DeadlineExceeded, context.Canceled,
 		nats.ErrTimeout, nats.ErrReconnectBufExceeded, nats.ErrConnectionReconnecting, nats.ErrDisconnected,
 	}
 	return noResponders(err) || slices.ContainsFunc(transient, func(target error) bool { return errors.Is(err, target) })
