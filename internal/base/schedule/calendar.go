@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"sort"
@@ -89,19 +90,20 @@ func (c *Calendar) parse(line string) error {
 		line = listLooseRanges(fields)
 	}
 
-	// As in crontab(5), a line that restricts both the day and the weekday matches either.
-	parser := cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor | cron.DowOrDom)
-	parsed, err := parser.WithMaxSearchYears(gapYearsMax).Parse(strings.ToLower(line))
-	if err != nil {
-		return err
+	parsed, err := parseCron(line)
+	switch {
+	case err != nil && isWord:
+		return errors.New("the words are @hourly, @daily, @weekly, @monthly and @yearly")
+	case err != nil:
+		return cmp.Or(findWrongField(fields), err)
 	}
 	spec, ok := parsed.(*cron.SpecSchedule)
 	if !ok || spec.Minute == 0 || spec.Hour == 0 {
 		return errors.New("it matches no time")
 	}
 
-	// In cron, a day or weekday that begins with *, like */2, does not count as restricted for the rule above, so both
-	// fields must match. The library counts */2 as restricted. Its star bit makes it require both fields too.
+	// In cron, a day or weekday that begins with *, like */2, does not count as restricted for the rule in parseCron,
+	// so both fields must match. The library counts */2 as restricted. Its star bit makes it require both fields too.
 	const everyHour, star = 1<<24 - 1, 1 << 63
 	if !isWord && (fields[2][0] == '*' || fields[4][0] == '*') {
 		spec.Dom |= star
@@ -112,6 +114,25 @@ func (c *Calendar) parse(line string) error {
 	}
 	c.line = spec
 	c.hourly = spec.Hour&everyHour == everyHour
+	return nil
+}
+
+func parseCron(line string) (cron.Schedule, error) {
+	// As in crontab(5), a line that restricts both the day and the weekday matches either.
+	parser := cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor | cron.DowOrDom)
+	return parser.WithMaxSearchYears(gapYearsMax).Parse(strings.ToLower(line))
+}
+
+// findWrongField returns an error for the first field that the library refuses, or nil. The library's own errors name
+// no field, and advise options that users cannot set.
+func findWrongField(fields []string) error {
+	for i, f := range cronFields() {
+		alone := []string{"*", "*", "*", "*", "*"}
+		alone[i] = fields[i]
+		if _, err := parseCron(listLooseRanges(alone)); err != nil {
+			return f.refuse(fields[i])
+		}
+	}
 	return nil
 }
 

@@ -105,19 +105,21 @@ func TestClockThatIsSetBackStopsNoFrequentSchedule(t *testing.T) {
 
 func TestBadSettingsNameTheirCause(t *testing.T) {
 	for cause, all := range map[string][]settings{
-		"either":       {{}, {EverySeconds: 5, Cron: "@daily"}},
-		"from 5s":      {{EverySeconds: 4}, {EverySeconds: 1<<32 - 1}},
-		"five fields":  {{Cron: "0 0 2 * * *"}, {Cron: "daily"}, {Cron: " "}, {Cron: "@every 1s"}, {Cron: "0 2 * * * /bin/true"}},
-		"cron line":    {{Cron: "60 * * * *"}, {Cron: "*/0 * * * *"}, {Cron: "@reboot"}, {Cron: "@triggered"}, {Cron: ", * * * *"}},
-		"range":        {{Cron: "0 24-2/3 * * *"}, {Cron: "0 24-2/0 * * *"}, {Cron: "0 24 * * *"}},
-		"out of range": {{Cron: "0 30-0/99999999999999999999,3 * * *"}},
-		"no time":      {{Cron: "0 25-0 * * *"}},
-		"no date":      {{Cron: "0 0 30 2 *"}},
-		"of its own":   {{Cron: "CRON_TZ=UTC 0 2 * *"}},
-		"longer":       {{Cron: strings.Repeat("1,", 200) + "1 * * * *"}},
-		"not known":    {{EverySeconds: 5, TimeZone: "Europe/Berlim"}, {EverySeconds: 5, TimeZone: "../passwd"}, {EverySeconds: 5, TimeZone: "+02:00"}},
-		"may differ":   {{EverySeconds: 5, TimeZone: "Local"}},
-		"add up":       {{EverySeconds: 5, Last: 4000, Daily: 96}},
+		"either":      {{}, {EverySeconds: 5, Cron: "@daily"}},
+		"from 5s":     {{EverySeconds: 4}, {EverySeconds: 1<<32 - 1}},
+		"five fields": {{Cron: "0 0 2 * * *"}, {Cron: "daily"}, {Cron: " "}, {Cron: "@every 1s"}, {Cron: "0 2 * * * /bin/true"}},
+		"cron line":   {{Cron: "60 * * * *"}, {Cron: "*/0 * * * *"}, {Cron: "@reboot"}, {Cron: "@triggered"}, {Cron: ", * * * *"}},
+		"range":       {{Cron: "0 24-2/3 * * *"}, {Cron: "0 24-2/0 * * *"}, {Cron: "0 24 * * *"}, {Cron: "0 30-0/99999999999999999999,3 * * *"}},
+		`the weekday "Sunday" is not valid: use numbers from 0 to 7, or names like sun`: {{Cron: "0 2 * * Sunday"}},
+		`the day "L" is not valid: use numbers from 1 to 31,`:                           {{Cron: "0 2 L * *"}},
+		`the hour "*/24" is not valid`:                                                  {{Cron: "0 */24 * * *"}},
+		"no time":                                                                       {{Cron: "0 25-0 * * *"}},
+		"no date":                                                                       {{Cron: "0 0 30 2 *"}},
+		"of its own":                                                                    {{Cron: "CRON_TZ=UTC 0 2 * *"}},
+		"longer":                                                                        {{Cron: strings.Repeat("1,", 200) + "1 * * * *"}},
+		"not known":                                                                     {{EverySeconds: 5, TimeZone: "Europe/Berlim"}, {EverySeconds: 5, TimeZone: "../passwd"}, {EverySeconds: 5, TimeZone: "+02:00"}},
+		"may differ":                                                                    {{EverySeconds: 5, TimeZone: "Local"}},
+		"add up":                                                                        {{EverySeconds: 5, Last: 4000, Daily: 96}},
 	} {
 		for _, s := range all {
 			if err := Check("a", s); fault.CodeOf(err) != fault.Usage || !strings.Contains(err.Error(), cause) {

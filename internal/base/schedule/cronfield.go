@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"cmp"
+	"fmt"
 	"regexp"
 	"slices"
 	"strconv"
@@ -12,25 +13,38 @@ var cronRange = regexp.MustCompile(`^([^-/]+)(?:-([^-/]+))?(?:/([^-/]+))?$`)
 
 // cronField describes one of the five fields of a cron line.
 type cronField struct {
+	unit      string
 	low, high int
 	names     string // of the values from low on
+}
+
+func cronFields() [5]cronField {
+	return [5]cronField{
+		{"minute", 0, 59, ""},
+		{"hour", 0, 23, ""},
+		{"day", 1, 31, ""},
+		{"month", 1, 12, "jan feb mar apr may jun jul aug sep oct nov dec"},
+		{"weekday", 0, 7, "sun mon tue wed thu fri sat"},
+	}
+}
+
+// refuse returns the error for a text that is no value of the field.
+func (f cronField) refuse(text string) error {
+	values := fmt.Sprintf("numbers from %d to %d", f.low, f.high)
+	if firstName, _, hasNames := strings.Cut(f.names, " "); hasNames {
+		values += ", or names like " + firstName
+	}
+	return fmt.Errorf("the %s %.30q is not valid: use %s, with lists, ranges, and steps that are shorter than their range", f.unit, text, values)
 }
 
 // listLooseRanges replaces each range that wraps around, and begins or ends outside its field, by a list of its values.
 // An example is 24-6 for the hours 0 to 6. The library refuses such ranges, but earlier releases have stored them.
 func listLooseRanges(fields []string) string {
-	cronFields := [5]cronField{
-		{0, 59, ""},
-		{0, 23, ""},
-		{1, 31, ""},
-		{1, 12, "jan feb mar apr may jun jul aug sep oct nov dec"},
-		{0, 7, "sun mon tue wed thu fri sat"},
-	}
 	var line []string
 	for i, field := range fields {
 		var terms []string
 		for term := range strings.SplitSeq(field, ",") {
-			terms = append(terms, cronFields[i].listLooseRange(term)...)
+			terms = append(terms, cronFields()[i].listLooseRange(term)...)
 		}
 		// A range such as 25-0 has no values. For the library, a comma alone is an empty list.
 		line = append(line, cmp.Or(strings.Join(terms, ","), ","))
