@@ -56,6 +56,12 @@ func (t *task) leavesPrimary() bool {
 	return t.others.Better.TakesWrites() || (!t.askedPeers && t.there.takesWrites())
 }
 
+// leavesNamesake reports whether the site that would still take writes has only a namesake. A fail-over without force
+// is then no alternative.
+func (t *task) leavesNamesake() bool {
+	return t.leavesPrimary() && !t.others.Better.TakesWrites() && t.namesakeSite() != nil
+}
+
 func (s *side) takesWrites() bool { return s.primary() && !replaced(s) }
 
 // lossOf returns what a step would give up of a directory with two histories: the writes of this site since the split

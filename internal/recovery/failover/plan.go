@@ -217,6 +217,8 @@ func (t *task) danger(discard bool) string {
 		// Better is the copy that the promotion would pass over: another site's primary, or a copy that has more than this one.
 	case t.step == Force && t.others.Better.IsPassive():
 		return admin.MoreAtText(t.others.Better.Site)
+	case t.step == Force && t.leavesNamesake():
+		return "site " + t.peer.Site + " is primary of an unrelated directory of this name, so its guests' writes will be missing here"
 	case t.step == Force && t.leavesPrimary():
 		return "site " + cmp.Or(t.others.Better.Site, t.peer.Site) +
 			" answers and is still primary, so its guests' further writes will be missing here; without --force nothing is lost"
