@@ -109,7 +109,7 @@ func TestBadSettingsNameTheirCause(t *testing.T) {
 		"from 5s":     {{EverySeconds: 4}, {EverySeconds: 1<<32 - 1}},
 		"five fields": {{Cron: "0 0 2 * * *"}, {Cron: "daily"}, {Cron: " "}, {Cron: "@every 1s"}, {Cron: "0 2 * * * /bin/true"}},
 		"cron line":   {{Cron: "60 * * * *"}, {Cron: "*/0 * * * *"}, {Cron: "@reboot"}, {Cron: "@triggered"}, {Cron: ", * * * *"}},
-		"range":       {{Cron: "0 24-2/3 * * *"}, {Cron: "0 24-2/0 * * *"}, {Cron: "0 24 * * *"}, {Cron: "0 30-0/99999999999999999999,3 * * *"}},
+		`the hour "`:  {{Cron: "0 24-2/3 * * *"}, {Cron: "0 24-2/0 * * *"}, {Cron: "0 24 * * *"}, {Cron: "0 30-0/99999999999999999999,3 * * *"}},
 		`the weekday "Sunday" is not valid: use numbers from 0 to 7, or names like sun`: {{Cron: "0 2 * * Sunday"}},
 		`the day "L" is not valid: use numbers from 1 to 31,`:                           {{Cron: "0 2 L * *"}},
 		`the hour "*/24" is not valid`:                                                  {{Cron: "0 */24 * * *"}},

@@ -59,7 +59,10 @@ func (t *task) leavesPrimary() bool {
 // leavesNamesake reports whether the site that would still take writes has only a namesake. A fail-over without force
 // is then no alternative.
 func (t *task) leavesNamesake() bool {
-	return t.leavesPrimary() && !t.others.Better.TakesWrites() && t.namesakeSite() != nil
+	if !t.leavesPrimary() || t.others.Better.TakesWrites() {
+		return false
+	}
+	return unrelated(&t.here, &t.there) || t.namesakeSite() != nil
 }
 
 func (s *side) takesWrites() bool { return s.primary() && !replaced(s) }

@@ -27,7 +27,7 @@ var (
 	ErrBound = errors.New("the journal has reached its bound")
 	// ErrNotFound is returned for a stream or message that is not there.
 	ErrNotFound = errors.New("not in the log")
-	// ErrUndecided is returned when no reply came and the message could not be looked up: it may or may not be stored.
+	// ErrUndecided is returned when a message was not acknowledged, and could not be looked up: it may or may not be stored.
 	ErrUndecided = errors.New("it is undecided whether the log holds the message")
 	// ErrNoQuorum is returned when too few of the servers that keep a stream answer.
 	ErrNoQuorum error = fault.New(fault.NoQuorum, "no quorum: a majority of the site's NATS servers does not answer")

@@ -34,7 +34,7 @@ const staleTimeout = 3 * contactTimeout
 // appendReplicated stores a message after the sequence last in a replicated stream. It resends the message until the
 // message is known to be stored or refused. The expected sequence keeps a resent message from being stored twice. If
 // ctx ends or the connection is closed first, it returns [ErrUndecided]. So it does if the message after last stays
-// unreadable, because that message may be its own.
+// unreadable and cannot have been removed, because that message may be its own.
 func (l *Log) appendReplicated(ctx context.Context, subject string, data []byte, last uint64) error {
 	defer l.pendingSince.Store(nil)
 	began := time.Now()
