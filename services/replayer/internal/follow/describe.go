@@ -248,7 +248,7 @@ func (st *Status) lag(h *primaryState, applied events.Mark, tag *events.TagClaim
 	// If the primary has not reported its journal's end (its head), as after a take-over, the lag can only be taken
 	// as the age of the copy's last entry. For an idle directory that age is a false alarm, so it is not used while
 	// the first head may be about to arrive.
-	noHeadExpected := st.halted() || l.SilentFor > 0
+	noHeadExpected := st.halted() || l.SilentFor > 0 || st.raised.stalled
 	if h.head == nil && applied.Time != 0 && noHeadExpected {
 		l.Seconds = max(l.Seconds, now.Sub(applied.Time.Time()).Seconds())
 	}

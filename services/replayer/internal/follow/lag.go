@@ -86,6 +86,7 @@ type alarmInput struct {
 	lag        api.Lag
 	noProgress time.Duration // since the copy last made progress or had nothing to do
 	settings   config.Settings
+	unheard    bool // the copy listens for the primary, and has not heard it since it was opened at this node
 }
 
 // alarmEvent is the raising or clearing of an alarm.
@@ -101,7 +102,11 @@ type alarmEvent struct {
 func (a alarms) next(s alarmInput, stall time.Duration) (alarms, []alarmEvent) {
 	var changes []alarmEvent
 	late := s.lag.Seconds - s.settings.Delay.Seconds()
-	over := s.settings.TargetRPO > 0 && !s.settings.HasEnded() && late > s.settings.TargetRPO.Seconds()
+	hasTarget := s.settings.TargetRPO > 0 && !s.settings.HasEnded()
+	over := hasTarget && late > s.settings.TargetRPO.Seconds()
+	if s.unheard && s.lag.SilentFor == 0 { // the first head may be about to arrive, and the lag is a guess until then
+		over = hasTarget && a.rpo
+	}
 	detail := fmt.Sprintf("%.1f s of lag, %d entries, %d bytes; the target is %s",
 		s.lag.Seconds, s.lag.Entries, s.lag.Bytes, s.settings.TargetRPO)
 	switch {
@@ -114,7 +119,8 @@ func (a alarms) next(s alarmInput, stall time.Duration) (alarms, []alarmEvent) {
 	silence := time.Duration(s.lag.SilentFor * float64(time.Second))
 	silent := silence > stall
 	stuck := s.lag.Entries > 0 && s.noProgress > stall+s.settings.Delay
-	stalled := silent || stuck
+	// After a take-over, the silence is counted from zero again. Only the primary can show that an earlier stall has ended.
+	stalled := silent || stuck || (a.stalled && s.unheard)
 	switch {
 	case silent && !a.stalled:
 		detail = fmt.Sprintf("no message from the primary for %s", silence.Round(time.Second))
@@ -133,13 +139,17 @@ func (a alarms) next(s alarmInput, stall time.Duration) (alarms, []alarmEvent) {
 func (st *Status) RunAlarms(ctx context.Context) {
 	// An earlier process may have raised alarms.
 	raised := alarms{rpo: st.dir.Ongoing(ctx, "", events.RPOExceeded), stalled: st.dir.Ongoing(ctx, "", events.Stalled)}
+	st.mu.Lock()
+	st.raised = raised
+	st.mu.Unlock()
 	var lastSample progressSample
 	progressedAt := time.Now()
 	poller := st.dir.Wakeup.Poller()
 	interval, idle := alarmInterval, false
 	for poller.Next(ctx, interval, idle) {
 		now := time.Now()
-		s := alarmInput{lag: st.Lag(now), settings: st.dir.Settings()}
+		primary := st.Primary.snapshot()
+		s := alarmInput{lag: st.Lag(now), settings: st.dir.Settings(), unheard: !primary.seen() && !st.IsHalted()}
 		sample := st.sampleProgress()
 		progressed := sample != lastSample
 		nothingToDo := idle || s.lag.Entries == 0

@@ -52,36 +52,48 @@ func TestAlarmsAreRaisedOnce(t *testing.T) {
 		told  []events.Lifecycle
 	}{
 		"idle": {
-			{alarmInput{api.Lag{}, 0, target}, nil},
-			{alarmInput{api.Lag{}, time.Hour, target}, nil},
+			{alarmInput{api.Lag{}, 0, target, false}, nil},
+			{alarmInput{api.Lag{}, time.Hour, target, false}, nil},
 		},
 		"behind and back": {
-			{alarmInput{lagging(4.9), 0, target}, nil},
-			{alarmInput{lagging(5.1), 0, target}, []events.Lifecycle{events.RPOExceeded}},
-			{alarmInput{lagging(9), 0, target}, nil},
-			{alarmInput{lagging(5), 0, target}, []events.Lifecycle{events.RPORestored}},
-			{alarmInput{lagging(6), 0, target}, []events.Lifecycle{events.RPOExceeded}},
+			{alarmInput{lagging(4.9), 0, target, false}, nil},
+			{alarmInput{lagging(5.1), 0, target, false}, []events.Lifecycle{events.RPOExceeded}},
+			{alarmInput{lagging(9), 0, target, false}, nil},
+			{alarmInput{lagging(5), 0, target, false}, []events.Lifecycle{events.RPORestored}},
+			{alarmInput{lagging(6), 0, target, false}, []events.Lifecycle{events.RPOExceeded}},
 		},
-		"no target": {{alarmInput{lagging(1e6), 0, config.Settings{}}, nil}},
+		"no target": {{alarmInput{lagging(1e6), 0, config.Settings{}, false}, nil}},
 		"a target that is set later": {
-			{alarmInput{lagging(60), 0, config.Settings{}}, nil},
-			{alarmInput{lagging(60), 0, target}, []events.Lifecycle{events.RPOExceeded}},
-			{alarmInput{lagging(60), 0, config.Settings{}}, []events.Lifecycle{events.RPORestored}},
+			{alarmInput{lagging(60), 0, config.Settings{}, false}, nil},
+			{alarmInput{lagging(60), 0, target, false}, []events.Lifecycle{events.RPOExceeded}},
+			{alarmInput{lagging(60), 0, config.Settings{}, false}, []events.Lifecycle{events.RPORestored}},
 		},
 		"stands still": {
-			{alarmInput{lagging(9), 9 * time.Second, config.Settings{}}, nil},
-			{alarmInput{lagging(11), 11 * time.Second, config.Settings{}}, []events.Lifecycle{events.Stalled}},
-			{alarmInput{lagging(30), 30 * time.Second, config.Settings{}}, nil},
-			{alarmInput{lagging(30), 0, config.Settings{}}, []events.Lifecycle{events.Resumed}},
+			{alarmInput{lagging(9), 9 * time.Second, config.Settings{}, false}, nil},
+			{alarmInput{lagging(11), 11 * time.Second, config.Settings{}, false}, []events.Lifecycle{events.Stalled}},
+			{alarmInput{lagging(30), 30 * time.Second, config.Settings{}, false}, nil},
+			{alarmInput{lagging(30), 0, config.Settings{}, false}, []events.Lifecycle{events.Resumed}},
 		},
 		"hears nothing": {
-			{alarmInput{api.Lag{Seconds: 4, SilentFor: 4}, time.Hour, target}, nil},
-			{alarmInput{api.Lag{Seconds: 11, SilentFor: 11}, time.Hour, target}, []events.Lifecycle{events.RPOExceeded, events.Stalled}},
-			{alarmInput{api.Lag{}, 0, target}, []events.Lifecycle{events.RPORestored, events.Resumed}},
+			{alarmInput{api.Lag{Seconds: 4, SilentFor: 4}, time.Hour, target, false}, nil},
+			{alarmInput{api.Lag{Seconds: 11, SilentFor: 11}, time.Hour, target, false}, []events.Lifecycle{events.RPOExceeded, events.Stalled}},
+			{alarmInput{api.Lag{}, 0, target, false}, []events.Lifecycle{events.RPORestored, events.Resumed}},
+		},
+		"taken over during a stall": {
+			{alarmInput{api.Lag{}, 0, config.Settings{}, true}, nil},
+			{alarmInput{api.Lag{Seconds: 11, SilentFor: 11}, 0, config.Settings{}, true}, []events.Lifecycle{events.Stalled}},
+			{alarmInput{api.Lag{Seconds: 15}, 0, config.Settings{}, true}, nil},
+			{alarmInput{api.Lag{}, 0, config.Settings{}, false}, []events.Lifecycle{events.Resumed}},
+		},
+		"taken over, and the first head is due": {
+			{alarmInput{api.Lag{Seconds: 3600}, 0, target, true}, nil},
+			{alarmInput{api.Lag{Seconds: 3600, SilentFor: 4}, 0, target, true}, []events.Lifecycle{events.RPOExceeded}},
+			{alarmInput{api.Lag{}, 0, target, true}, nil},
+			{alarmInput{api.Lag{}, 0, target, false}, []events.Lifecycle{events.RPORestored}},
 		},
 		"held back on purpose": {
-			{alarmInput{lagging(64), time.Minute, held}, nil},
-			{alarmInput{lagging(66), 71 * time.Second, held}, []events.Lifecycle{events.RPOExceeded, events.Stalled}},
+			{alarmInput{lagging(64), time.Minute, held, false}, nil},
+			{alarmInput{lagging(66), 71 * time.Second, held, false}, []events.Lifecycle{events.RPOExceeded, events.Stalled}},
 		},
 	} {
 		var raised alarms
