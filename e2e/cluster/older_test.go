@@ -64,13 +64,7 @@ func TestUnnoticedOlderFolderIsReported(t *testing.T) {
 		t.Fatal("the block was not lost")
 	}
 	c.Start(n2)
-	c.AwaitWhole(harness.ClusterDirectory)
-	var export string
-	harness.Await(t, harness.WaitTimeout, "status names a conflict image and the store", func() error {
-		status := n3.Must("status", "--all")
-		export = regexp.MustCompile(harness.ClusterImage + `\.conflict-[0-9.]+`).FindString(status)
-		return harness.Unless(export != "" && harness.Contains(status, "store-diverged"), "%s", status)
-	})
+	export := awaitConflictImage(c, n3)
 	t.Log(n3.Must("status", "--all"))
 	if _, err := harness.Try[any](n3, "status", "--check"); err == nil {
 		t.Error("the check passes")
@@ -84,6 +78,36 @@ func TestUnnoticedOlderFolderIsReported(t *testing.T) {
 	}
 	n1.Kill()
 	c.FlushBlock(n2, n3)
+}
+
+// Only n3 can tell n2 that n1 went back. If n2 voted, a leader would overwrite its Raft log, where alone the block may be.
+func TestDivergedNodeWaitsWhileTheOlderOneIsAway(t *testing.T) {
+	c, restore := harness.LoseMajority(t, false)
+	n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]
+	restore()
+	n1.RemoveStampFile()
+	c.Start(n1, n3)
+	c.Owner(harness.ClusterImage, n1, n3)
+	n3.AwaitSeen(n1)
+	n1.Kill()
+	n2.LaunchUntil(harness.NotVoting, 1)
+	c.Start(n1)
+	n2.AwaitReady(t)
+	if export := awaitConflictImage(c, n3); !n2.HasBlock(export) {
+		t.Errorf("%s lacks the block", export)
+	}
+}
+
+// awaitConflictImage waits until the site is whole, and the status at a node names a diverged store and a conflict image.
+func awaitConflictImage(c *harness.Cluster, at *harness.Site) (export string) {
+	c.T.Helper()
+	c.AwaitWhole(harness.ClusterDirectory)
+	harness.Await(c.T, harness.WaitTimeout, "status names a conflict image and the store", func() error {
+		status := at.Must("status", "--all")
+		export = regexp.MustCompile(harness.ClusterImage + `\.conflict-[0-9.]+`).FindString(status)
+		return harness.Unless(export != "" && harness.Contains(status, "store-diverged"), "%s", status)
+	})
+	return export
 }
 
 func TestNodesAreRestoredTogether(t *testing.T) {

@@ -93,6 +93,7 @@ func (m *Member) callRoll(ctx context.Context, r rollCall) ([]report, error) {
 		m.addRemoved(answered.Removed)
 		m.voter.hear(answered.Seen)
 		m.voter.hear(answered.Heard)
+		m.voter.hearRestarts(answered)
 	}
 	return reports, err
 }

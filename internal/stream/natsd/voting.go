@@ -51,10 +51,10 @@ type stampRecord struct {
 	Members  []string         `json:"members,omitempty"` // the [jsfile.PeerID] of each other server
 }
 
-// skips reports whether this store can never have had the stamp s, because its stamps jumped over s at a restart. If
-// another member remembers s for this node, the node must have restarted from an older copy of its store.
-func (rec stampRecord) skips(s stamp) bool {
-	return slices.ContainsFunc(rec.Restarts, func(r restart) bool { return r.From < s && s < r.To })
+// skips reports whether a store can never have had the stamp s, because its stamps jumped over s at one of its restarts.
+// If another member remembers s for that node, the node must have restarted from an older copy of its store.
+func skips(restarts []restart, s stamp) bool {
+	return slices.ContainsFunc(restarts, func(r restart) bool { return r.From < s && s < r.To })
 }
 
 // readStamp reads the store's stamp file, which holds the times by which an older copy of a member's store is detected.
@@ -128,6 +128,9 @@ type storeStatus struct {
 	// Heard holds the newest stamps that any member has remembered in a roll call. That member may be away since,
 	// opening its streams.
 	Heard map[string]stamp `json:"heard,omitempty"`
+	// HeardRestarts holds the restarts that each member has last reported to this one. A starting member votes as soon as
+	// one other member replies, so that one must tell it whether a third has gone back.
+	HeardRestarts map[string][]restart `json:"heard_restarts,omitempty"`
 	// Withheld is set while the server runs without JetStream, and so neither votes nor stores.
 	Withheld bool `json:"withheld,omitempty"`
 	// Unproven is set until the member has stamped its store after its start.
@@ -179,11 +182,11 @@ func (all roll) doubt(r report) (doubt, string) {
 	if r.Unproven && newestKnown > r.Stamp {                            // Unproven: r.Stamp is still the stamp that the store had at the start
 		return older, fmt.Sprintf("its data folder is an older copy: the node has run until %v", newestKnown)
 	}
-	for _, o := range all {
-		// If r remembers a stamp of o that o's present store has never had, o has restarted from an older copy.
-		if o.skips(r.Seen[o.Node]) {
+	for _, node := range slices.Sorted(maps.Keys(r.Seen)) {
+		// If r remembers a stamp that the node's present store has never had, the node has restarted from an older copy.
+		if skips(all.restarts(node), r.Seen[node]) {
 			return diverged, fmt.Sprintf(
-				"node %s came back with an older data folder while it was away, so its streams may have diverged", o.Node)
+				"node %s came back with an older data folder while it was away, so its streams may have diverged", node)
 		}
 	}
 	if r.Damage != "" {
@@ -216,6 +219,17 @@ func (all roll) heard(node string) (newest stamp) {
 		newest = max(newest, r.Heard[node])
 	}
 	return newest
+}
+
+// restarts returns the restarts of a node's store: those in its own reply, or else those that the others have heard of.
+func (all roll) restarts(node string) (heard []restart) {
+	for _, r := range all {
+		if r.Node == node {
+			return r.Restarts
+		}
+		heard = append(heard, r.HeardRestarts[node]...)
+	}
+	return heard
 }
 
 // step is what a member does with its store.
@@ -483,6 +497,16 @@ func (v *voter) hear(seen map[string]stamp) {
 			heard[node] = max(heard[node], at)
 		}
 		s.Heard = heard
+	})
+}
+
+// hearRestarts records the restarts that a member has reported, in memory only.
+func (v *voter) hearRestarts(from report) {
+	v.change(func(s *storeStatus) {
+		heard := map[string][]restart{}
+		maps.Copy(heard, s.HeardRestarts)
+		heard[from.Node] = from.Restarts
+		s.HeardRestarts = heard
 	})
 }
 

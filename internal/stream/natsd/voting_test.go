@@ -34,6 +34,9 @@ func TestDecideOnVoting(t *testing.T) {
 	released := func(r *report) { r.storeStatus = storeStatus{} }
 	wentBack := func(r *report) { r.Stamp, r.Unproven, r.Restarts = 300, false, []restart{{50, 300}} }
 	restarted := func(r *report) { r.Stamp, r.Unproven, r.Restarts = 300, false, []restart{{100, 300}} }
+	heardN2 := func(from stamp) func(*report) {
+		return func(r *report) { r.Seen["n2"], r.HeardRestarts = 300, map[string][]restart{"n2": {{from, 300}}} }
+	}
 	restored := func(r *report) { r.Restored = map[string]stamp{"n1": 100} }
 	for name, c := range map[string]struct {
 		all   roll // the first one decides
@@ -60,6 +63,9 @@ func TestDecideOnVoting(t *testing.T) {
 		"the others have decided so":  {roll{node("n1", witnessed), node("n2", restored, votes), node("n3", leads)}, vote, noDoubt},
 		"one of them is missing":      {roll{node("n1", witnessed), node("n2", witnessed), node("n4", empty)}, withhold, older},
 		"another went back":           {roll{node("n1"), node("n2", wentBack, votes)}, withhold, diverged},
+		"an absent one went back":     {roll{node("n1"), node("n3", heardN2(50), leads)}, withhold, diverged},
+		"an absent one has restarted": {roll{node("n1"), node("n3", heardN2(100), leads)}, vote, noDoubt},
+		"it has an empty folder now":  {roll{node("n1"), node("n2", empty), node("n3", heardN2(50), votes)}, vote, noDoubt},
 		"and has elected a leader":    {roll{node("n1"), node("n2", wentBack, votes), node("n3", leads, func(r *report) { r.Seen["n2"] = 300 })}, renew, diverged},
 	} {
 		if v := c.all.decide(c.all[0]); v.step != c.step || v.doubt != c.doubt {
