@@ -82,19 +82,27 @@ func TestUnnoticedOlderFolderIsReported(t *testing.T) {
 
 // Only n3 can tell n2 that n1 went back. If n2 voted, a leader would overwrite its Raft log, where alone the block may be.
 func TestDivergedNodeWaitsWhileTheOlderOneIsAway(t *testing.T) {
-	c, restore := harness.LoseMajority(t, false)
-	n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]
-	restore()
-	n1.RemoveStampFile()
-	c.Start(n1, n3)
-	c.Owner(harness.ClusterImage, n1, n3)
-	n3.AwaitSeen(n1)
-	n1.Kill()
-	n2.LaunchUntil(harness.NotVoting, 1)
-	c.Start(n1)
-	n2.AwaitReady(t)
-	if export := awaitConflictImage(c, n3); !n2.HasBlock(export) {
-		t.Errorf("%s lacks the block", export)
+	t.Parallel()
+	for name, lostForGood := range map[string]bool{"it returns": false, "it is lost for good": true} {
+		t.Run(name, func(t *testing.T) {
+			c, restore := harness.LoseMajority(t, false)
+			n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]
+			restore()
+			n1.RemoveStampFile()
+			c.Start(n1, n3)
+			c.Owner(harness.ClusterImage, n1, n3)
+			n3.AwaitSeen(n1)
+			n1.Kill()
+			n2.LaunchUntil(harness.NotVoting+": node n1 came back with an older data folder", 1)
+			if lostForGood {
+				n1.EmptyData(t)
+			}
+			c.Start(n1)
+			n2.AwaitReady(t)
+			if export := awaitConflictImage(c, n3); !n2.HasBlock(export) {
+				t.Errorf("%s lacks the block", export)
+			}
+		})
 	}
 }
 

@@ -222,9 +222,10 @@ func (all roll) heard(node string) (newest stamp) {
 }
 
 // restarts returns the restarts of a node's store: those in its own reply, or else those that the others have heard of.
+// A node that has been emptied has forgotten its restarts, so the others' word counts for it too.
 func (all roll) restarts(node string) (heard []restart) {
 	for _, r := range all {
-		if r.Node == node {
+		if r.Node == node && !r.Empty {
 			return r.Restarts
 		}
 		heard = append(heard, r.HeardRestarts[node]...)
@@ -322,8 +323,8 @@ func (all roll) decide(self report) decision {
 //
 // If the other members have a leader and a quorum without it, the member gives up its store and starts empty (the step
 // renew). If all members have replied and too few have sound stores, it votes anyway (the step restore), unless another
-// member is known to have a newer store, in which case it starts empty too. In all other cases it withholds its vote,
-// which is the zero value of step.
+// member is known to have a newer store, in which case it starts empty too. For a diverged store, any sound one is newer.
+// In all other cases it withholds its vote, which is the zero value of step.
 func (all roll) decideOlder(self report, why doubt, reason string) decision {
 	result := decision{doubt: why, reason: reason, doubted: map[string]stamp{}}
 	for _, r := range all {
@@ -334,6 +335,7 @@ func (all roll) decideOlder(self report, why doubt, reason string) decision {
 
 	census := all.count(self)
 	outdated := all.outdated()
+	everyStreamHasSoundReplica := len(all)-census.healthy < Replicas
 	switch {
 	case census.serves():
 		result.step = renew
@@ -342,7 +344,10 @@ func (all roll) decideOlder(self report, why doubt, reason string) decision {
 	case !all.complete(self):
 		result.reason += "; it votes again when a majority of the other nodes runs without it, or all nodes run"
 		result.advice = adviseEmptyFolder + "the writes that only it and this node's newer folder held are then lost"
-	case slices.Contains(outdated, self.Node):
+		if why == diverged {
+			result.advice = adviseEmptyFolder + "leave the other nodes running, so that this node keeps its last writes as conflict images"
+		}
+	case slices.Contains(outdated, self.Node), why == diverged && everyStreamHasSoundReplica:
 		result.step = renew
 	default:
 		result.step = restore
@@ -500,8 +505,12 @@ func (v *voter) hear(seen map[string]stamp) {
 	})
 }
 
-// hearRestarts records the restarts that a member has reported, in memory only.
+// hearRestarts records the restarts that a member has reported, in memory only. Those of an emptied member are kept,
+// because a third member may still have to learn of them.
 func (v *voter) hearRestarts(from report) {
+	if from.Empty {
+		return
+	}
 	v.change(func(s *storeStatus) {
 		heard := map[string][]restart{}
 		maps.Copy(heard, s.HeardRestarts)

@@ -65,7 +65,9 @@ func TestDecideOnVoting(t *testing.T) {
 		"another went back":           {roll{node("n1"), node("n2", wentBack, votes)}, withhold, diverged},
 		"an absent one went back":     {roll{node("n1"), node("n3", heardN2(50), leads)}, withhold, diverged},
 		"an absent one has restarted": {roll{node("n1"), node("n3", heardN2(100), leads)}, vote, noDoubt},
-		"it has an empty folder now":  {roll{node("n1"), node("n2", empty), node("n3", heardN2(50), votes)}, vote, noDoubt},
+		"it has an empty folder now":  {roll{node("n1"), node("n2", empty), node("n3", heardN2(50), votes)}, renew, diverged},
+		"its own word outweighs that": {roll{node("n1"), node("n3", heardN2(50), votes), node("n2", restarted)}, vote, noDoubt},
+		"and the third is older too":  {roll{node("n1"), node("n2", empty), node("n3", heardN2(50), witnessed)}, restore, diverged},
 		"and has elected a leader":    {roll{node("n1"), node("n2", wentBack, votes), node("n3", leads, func(r *report) { r.Seen["n2"] = 300 })}, renew, diverged},
 	} {
 		if v := c.all.decide(c.all[0]); v.step != c.step || v.doubt != c.doubt {
