@@ -225,7 +225,7 @@ func (all roll) heard(node string) (newest stamp) {
 // A node that has been emptied has forgotten its restarts, so the others' word counts for it too.
 func (all roll) restarts(node string) (heard []restart) {
 	for _, r := range all {
-		if r.Node == node && !r.Empty {
+		if r.Node == node && !r.fresh() {
 			return r.Restarts
 		}
 		heard = append(heard, r.HeardRestarts[node]...)
@@ -323,8 +323,9 @@ func (all roll) decide(self report) decision {
 //
 // If the other members have a leader and a quorum without it, the member gives up its store and starts empty (the step
 // renew). If all members have replied and too few have sound stores, it votes anyway (the step restore), unless another
-// member is known to have a newer store, in which case it starts empty too. For a diverged store, any sound one is newer.
-// In all other cases it withholds its vote, which is the zero value of step.
+// member is known to have a newer store, in which case it starts empty too. So does a diverged member if no other is in
+// doubt, because the others then hold the history with which the site has continued. In all other cases it withholds its
+// vote, which is the zero value of step.
 func (all roll) decideOlder(self report, why doubt, reason string) decision {
 	result := decision{doubt: why, reason: reason, doubted: map[string]stamp{}}
 	for _, r := range all {
@@ -335,7 +336,9 @@ func (all roll) decideOlder(self report, why doubt, reason string) decision {
 
 	census := all.count(self)
 	outdated := all.outdated()
-	everyStreamHasSoundReplica := len(all)-census.healthy < Replicas
+	othersTrusted := !slices.ContainsFunc(all, func(r report) bool { return r.Node != self.Node && !all.trusts(r) })
+	emptyAfterRenewal := len(all) - census.healthy
+	superseded := why == diverged && othersTrusted && emptyAfterRenewal < Replicas
 	switch {
 	case census.serves():
 		result.step = renew
@@ -345,9 +348,9 @@ func (all roll) decideOlder(self report, why doubt, reason string) decision {
 		result.reason += "; it votes again when a majority of the other nodes runs without it, or all nodes run"
 		result.advice = adviseEmptyFolder + "the writes that only it and this node's newer folder held are then lost"
 		if why == diverged {
-			result.advice = adviseEmptyFolder + "leave the other nodes running, so that this node keeps its last writes as conflict images"
+			result.advice = adviseEmptyFolder + "the writes that only it held are then lost, and those that only this node has become conflict images"
 		}
-	case slices.Contains(outdated, self.Node), why == diverged && everyStreamHasSoundReplica:
+	case slices.Contains(outdated, self.Node), superseded:
 		result.step = renew
 	default:
 		result.step = restore
@@ -505,16 +508,16 @@ func (v *voter) hear(seen map[string]stamp) {
 	})
 }
 
-// hearRestarts records the restarts that a member has reported, in memory only. Those of an emptied member are kept,
-// because a third member may still have to learn of them.
+// hearRestarts records, in memory only, the restarts that a member reports of itself, and of nodes that this member has
+// not heard. The earlier restarts of an emptied member are kept, because a third member may still have to learn of them.
 func (v *voter) hearRestarts(from report) {
-	if from.Empty {
-		return
-	}
 	v.change(func(s *storeStatus) {
 		heard := map[string][]restart{}
+		maps.Copy(heard, from.HeardRestarts)
 		maps.Copy(heard, s.HeardRestarts)
-		heard[from.Node] = from.Restarts
+		if !from.fresh() {
+			heard[from.Node] = from.Restarts
+		}
 		s.HeardRestarts = heard
 	})
 }

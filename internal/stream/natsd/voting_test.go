@@ -43,32 +43,35 @@ func TestDecideOnVoting(t *testing.T) {
 		step  step
 		doubt doubt
 	}{
-		"alone":                       {roll{node("n1")}, withhold, noDoubt},
-		"alone and running":           {roll{node("n1", votes)}, vote, noDoubt},
-		"two start":                   {roll{node("n1"), node("n2")}, vote, noDoubt},
-		"beside an earlier release":   {roll{node("n1"), node("n2", released)}, vote, noDoubt},
-		"empty":                       {roll{node("n1", empty), node("n2", sawN1Later)}, vote, noDoubt},
-		"another has restarted":       {roll{node("n1"), node("n2", restarted, votes)}, vote, noDoubt},
-		"older by its witness":        {roll{node("n1", witnessed), node("n3", votes)}, withhold, older},
-		"older by another node":       {roll{node("n1"), node("n3", sawN1Later, votes)}, withhold, older},
-		"found older after its start": {roll{node("n1", votes), node("n3", sawN1Later)}, withhold, older},
-		"a leader without a majority": {roll{node("n1", witnessed), node("n3", leads)}, withhold, older},
-		"the others elect":            {roll{node("n1", witnessed), node("n2"), node("n3")}, withhold, older},
-		"the others have a leader":    {roll{node("n1", witnessed), node("n2", votes), node("n3", leads)}, renew, older},
-		"they are of an old release":  {roll{node("n1", witnessed), node("n2", released), node("n3", released, leads)}, renew, older},
-		"two are older":               {roll{node("n1"), node("n2"), node("n3", sawLater)}, renew, older},
-		"the other has gone first":    {roll{node("n1"), node("n2", empty), node("n3", sawLater)}, renew, older},
-		"the third is older still":    {roll{node("n1", witnessed), node("n2", witnessed), node("n3")}, restore, older},
-		"all are restored":            {roll{node("n1", witnessed), node("n2", witnessed), node("n3", witnessed)}, restore, older},
-		"the others have decided so":  {roll{node("n1", witnessed), node("n2", restored, votes), node("n3", leads)}, vote, noDoubt},
-		"one of them is missing":      {roll{node("n1", witnessed), node("n2", witnessed), node("n4", empty)}, withhold, older},
-		"another went back":           {roll{node("n1"), node("n2", wentBack, votes)}, withhold, diverged},
-		"an absent one went back":     {roll{node("n1"), node("n3", heardN2(50), leads)}, withhold, diverged},
-		"an absent one has restarted": {roll{node("n1"), node("n3", heardN2(100), leads)}, vote, noDoubt},
-		"it has an empty folder now":  {roll{node("n1"), node("n2", empty), node("n3", heardN2(50), votes)}, renew, diverged},
-		"its own word outweighs that": {roll{node("n1"), node("n3", heardN2(50), votes), node("n2", restarted)}, vote, noDoubt},
-		"and the third is older too":  {roll{node("n1"), node("n2", empty), node("n3", heardN2(50), witnessed)}, restore, diverged},
-		"and has elected a leader":    {roll{node("n1"), node("n2", wentBack, votes), node("n3", leads, func(r *report) { r.Seen["n2"] = 300 })}, renew, diverged},
+		"alone":                        {roll{node("n1")}, withhold, noDoubt},
+		"alone and running":            {roll{node("n1", votes)}, vote, noDoubt},
+		"two start":                    {roll{node("n1"), node("n2")}, vote, noDoubt},
+		"beside an earlier release":    {roll{node("n1"), node("n2", released)}, vote, noDoubt},
+		"empty":                        {roll{node("n1", empty), node("n2", sawN1Later)}, vote, noDoubt},
+		"another has restarted":        {roll{node("n1"), node("n2", restarted, votes)}, vote, noDoubt},
+		"older by its witness":         {roll{node("n1", witnessed), node("n3", votes)}, withhold, older},
+		"older by another node":        {roll{node("n1"), node("n3", sawN1Later, votes)}, withhold, older},
+		"found older after its start":  {roll{node("n1", votes), node("n3", sawN1Later)}, withhold, older},
+		"a leader without a majority":  {roll{node("n1", witnessed), node("n3", leads)}, withhold, older},
+		"the others elect":             {roll{node("n1", witnessed), node("n2"), node("n3")}, withhold, older},
+		"the others have a leader":     {roll{node("n1", witnessed), node("n2", votes), node("n3", leads)}, renew, older},
+		"they are of an old release":   {roll{node("n1", witnessed), node("n2", released), node("n3", released, leads)}, renew, older},
+		"two are older":                {roll{node("n1"), node("n2"), node("n3", sawLater)}, renew, older},
+		"the other has gone first":     {roll{node("n1"), node("n2", empty), node("n3", sawLater)}, renew, older},
+		"the third is older still":     {roll{node("n1", witnessed), node("n2", witnessed), node("n3")}, restore, older},
+		"all are restored":             {roll{node("n1", witnessed), node("n2", witnessed), node("n3", witnessed)}, restore, older},
+		"the others have decided so":   {roll{node("n1", witnessed), node("n2", restored, votes), node("n3", leads)}, vote, noDoubt},
+		"one of them is missing":       {roll{node("n1", witnessed), node("n2", witnessed), node("n4", empty)}, withhold, older},
+		"another went back":            {roll{node("n1"), node("n2", wentBack, votes)}, withhold, diverged},
+		"an absent one went back":      {roll{node("n1"), node("n3", heardN2(50), leads)}, withhold, diverged},
+		"an absent one has restarted":  {roll{node("n1"), node("n3", heardN2(100), leads)}, vote, noDoubt},
+		"it has an empty folder now":   {roll{node("n1"), node("n2", empty), node("n3", heardN2(50), votes)}, renew, diverged},
+		"its own word outweighs that":  {roll{node("n1"), node("n3", heardN2(50), votes), node("n2", restarted)}, vote, noDoubt},
+		"it was emptied, and restarts": {roll{node("n1"), node("n2", empty, func(r *report) { r.Empty = false }), node("n3", heardN2(50))}, renew, diverged},
+		"the third is damaged":         {roll{node("n1"), node("n2", wentBack), node("n3", heardN2(50), func(r *report) { r.Damage = "lost" })}, restore, diverged},
+		"both others are empty":        {roll{node("n1", func(r *report) { r.HeardRestarts = map[string][]restart{"n2": {{50, 300}}} }), node("n2", empty), node("n3", empty)}, restore, diverged},
+		"and the third is older too":   {roll{node("n1"), node("n2", empty), node("n3", heardN2(50), witnessed)}, restore, diverged},
+		"and has elected a leader":     {roll{node("n1"), node("n2", wentBack, votes), node("n3", leads, func(r *report) { r.Seen["n2"] = 300 })}, renew, diverged},
 	} {
 		if v := c.all.decide(c.all[0]); v.step != c.step || v.doubt != c.doubt {
 			t.Errorf("%s: %+v", name, v)
@@ -93,6 +96,21 @@ func TestOlderStoresRememberAMemberThatOpensItsStreams(t *testing.T) {
 		if v := all.decide(self); v.step != withhold || v.doubt != older {
 			t.Errorf("%s: %+v", self.Node, v)
 		}
+	}
+}
+
+func TestMemberRemembersWhatItWasToldOfAnEmptiedNode(t *testing.T) {
+	members := []string{jsfile.PeerID("n2")}
+	wentBack := report{Node: "n1", Stamp: 300, Members: members, Restarts: []restart{{50, 300}}}
+	emptied := report{Node: "n1", Stamp: 400, Empty: true}
+	n2 := &voter{cfg: Config{Name: "n2"}, status: storeStatus{Stamp: 100, Members: members, Seen: map[string]stamp{"n1": 100}}}
+	n3 := &voter{cfg: Config{Name: "n3"}}
+	n3.hearRestarts(wentBack)
+	n3.hearRestarts(emptied)
+	n2.hearRestarts(n3.report())
+	n2.hearRestarts(emptied)
+	if d, _ := (roll{emptied, n2.report()}).doubt(n2.report()); d != diverged {
+		t.Errorf("without n3's reply, the doubt about n2 is %q", d)
 	}
 }
 
