@@ -93,12 +93,15 @@ func TestDivergedNodeWaitsWhileTheOlderOneIsAway(t *testing.T) {
 			c.Owner(harness.ClusterImage, n1, n3)
 			n3.AwaitSeen(n1)
 			n1.Kill()
+			n3.Kill() // what it knows must outlast a restart
+			n3.Launch()
 			n2.LaunchUntil(harness.NotVoting+": node n1 came back with an older data folder", 1)
 			if lostForGood {
 				n1.EmptyData(t)
 			}
 			c.Start(n1)
 			n2.AwaitReady(t)
+			n3.AwaitReady(t)
 			if export := awaitConflictImage(c, n3); !n2.HasBlock(export) {
 				t.Errorf("%s lacks the block", export)
 			}

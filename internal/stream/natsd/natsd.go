@@ -53,6 +53,7 @@
 //	placement.go    removing a server; spreading replicas over zones
 //	voting.go       a member with an older copy of its folder does not vote
 //	lostrecords.go  nor does one that has lost records, until a majority has them
+//	voter.go        carries out those two rules, and stamps the store
 //	logends.go      how far its logs have reached, by which lost records are found
 //	quarantine.go   the stores that a member has given up
 //	restart.go      a member starts JetStream, recovers from a failed disk, and resigns if its disk hangs

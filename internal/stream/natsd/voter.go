@@ -134,8 +134,9 @@ func (v *voter) hear(seen map[string]stamp) {
 	})
 }
 
-// hearRestarts records, in memory only, the restarts that a member reports of itself, and of nodes that this member has
-// not heard. The earlier restarts of an emptied member are kept, because a third member may still have to learn of them.
+// hearRestarts records the restarts that a member reports of itself, and of nodes that this member has not heard. They
+// are stored with the next stamp. The earlier restarts of an emptied member are kept, because a third member may still
+// have to learn of them.
 func (v *voter) hearRestarts(from report) {
 	v.change(func(s *storeStatus) {
 		heard := map[string][]restart{}
@@ -195,7 +196,7 @@ func (v *voter) write(record stampRecord) (durable bool) {
 // the peer ids of the other servers. The parameter all has the members' reports, and members has those ids.
 func (v *voter) advance(all roll, members []string) {
 	was := v.currentStatus()
-	record := stampRecord{Restarts: was.Restarts, Seen: map[string]stamp{}, Members: members}
+	record := stampRecord{Restarts: was.Restarts, Seen: map[string]stamp{}, Members: members, HeardRestarts: was.HeardRestarts}
 	// The new stamp is later than every one that is known of this node, even if its clock has gone back.
 	newestKnown := max(was.Stamp, was.External, all.seen(v.cfg.Name), all.heard(v.cfg.Name))
 	record.Stamp = max(stamp(time.Now().UnixMilli()), newestKnown+1)

@@ -44,6 +44,9 @@ type stampRecord struct {
 	Restarts []restart        `json:"restarts,omitempty"`
 	Seen     map[string]stamp `json:"seen,omitempty"`    // by node
 	Members  []string         `json:"members,omitempty"` // the [jsfile.PeerID] of each other server
+	// HeardRestarts holds the restarts that each member has last reported to this one. A starting member votes as soon as
+	// one other member replies, so that one must tell it whether a third has gone back.
+	HeardRestarts map[string][]restart `json:"heard_restarts,omitempty"`
 }
 
 // skips reports whether a store can never have had the stamp s, because its stamps jumped over s at one of its restarts.
@@ -123,9 +126,6 @@ type storeStatus struct {
 	// Heard holds the newest stamps that any member has remembered in a roll call. That member may be away since,
 	// opening its streams.
 	Heard map[string]stamp `json:"heard,omitempty"`
-	// HeardRestarts holds the restarts that each member has last reported to this one. A starting member votes as soon as
-	// one other member replies, so that one must tell it whether a third has gone back.
-	HeardRestarts map[string][]restart `json:"heard_restarts,omitempty"`
 	// Withheld is set while the server runs without JetStream, and so neither votes nor stores.
 	Withheld bool `json:"withheld,omitempty"`
 	// Unproven is set until the member has stamped its store after its start.
