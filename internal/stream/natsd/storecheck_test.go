@@ -118,6 +118,22 @@ func TestInvalidBlockIsSaved(t *testing.T) {
 	}
 }
 
+// Unlike a write that has failed, a stored message that is lost must not give its sequence to another.
+func TestIndexOfALostMessageStays(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	s := start(t, config(dir))
+	must(connect(t, s).js.Publish(t.Context(), testSubject, []byte("stored")))(t)
+	s.Stop()
+	block := blockFile(s, "1")
+	if err := errors.Join(os.Truncate(block, 0), config(dir).store().Check()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := os.Stat(filepath.Join(filepath.Dir(block), "index.db")); err != nil {
+		t.Error(err)
+	}
+}
+
 // firstRecordBytes returns the length of the first record in a block.
 func firstRecordBytes(b []byte) int { return int(binary.LittleEndian.Uint32(b) &^ (1 << 31)) }
 

@@ -27,8 +27,8 @@ import (
 //   - It forgets its vote if it cannot read it, and skips a stream whose configuration it cannot read.
 //
 // So Check refuses the store after a system error, and saves copies of the blocks with invalid records. It also moves
-// away the blocks that a power cut has brought back (leftovers.go). It reads only what a start reads anyway: of a
-// journal that was closed cleanly, that is the last block.
+// away the blocks that a power cut has brought back (leftovers.go), and removes an index that counts a failed write. It
+// reads only what a start reads anyway: of a journal that was closed cleanly, that is the last block.
 func (s Store) Check() error { return (&storeCheck{Store: s}).run() }
 
 // run restores the files that the server deleted during a failed start, checks every file of the store, and checks that
@@ -227,7 +227,30 @@ func (c *storeCheck) checkBlocks(dir string) error {
 			cut = &bad
 		}
 	}
-	return nil
+	// A replicated stream is left alone, because its index is evidence of lost records, and the others have the message.
+	if replicated := isRaftLog || c.raftLogs[name] != ""; replicated || indexed {
+		return nil
+	}
+	return c.forgetFailedWrite(name, files, held)
+}
+
+// forgetFailedWrite removes a stream's index if that counts a message which the server has failed to store. held is the
+// last sequence in the stream's blocks.
+//
+// If the write of a block's first message fails, the server still advances its last sequence, and saves that in the
+// index. At its next start it would skip that sequence, and leave a gap in the stream. Without the index it goes by the
+// blocks. The index of a block that has lost a stored message differs, because it counts the message's bytes.
+func (c *storeCheck) forgetFailedWrite(stream string, files blockFolder, held uint64) error {
+	file := filepath.Join(files.dir, indexFile)
+	content, err := c.read(file)
+	if err != nil {
+		return vfs.IgnoreMissing(err)
+	}
+	index, ok := decodeIndex(stream, content)
+	if !ok || index.last != held+1 || index.bytes[len(index.bytes)-1] > 0 {
+		return nil
+	}
+	return errors.Join(os.Remove(file), vfs.OS().SyncDir(files.dir))
 }
 
 // checkedBlock is a block of a stream, which may be valid to its end.
