@@ -237,17 +237,16 @@ func (c *storeCheck) checkBlocks(dir string) error {
 // forgetFailedWrite removes a stream's index if that counts a message which the server has failed to store. held is the
 // last sequence in the stream's blocks.
 //
-// If the write of a block's first message fails, the server still advances its last sequence, and saves that in the
+// If a failed write leaves a block's file empty, the server still advances its last sequence, and saves that in the
 // index. At its next start it would skip that sequence, and leave a gap in the stream. Without the index it goes by the
-// blocks. The index of a block that has lost a stored message differs, because it counts the message's bytes.
+// blocks.
 func (c *storeCheck) forgetFailedWrite(stream string, files blockFolder, held uint64) error {
 	file := filepath.Join(files.dir, indexFile)
 	content, err := c.read(file)
 	if err != nil {
 		return vfs.IgnoreMissing(err)
 	}
-	index, ok := decodeIndex(stream, content)
-	if !ok || index.last != held+1 || index.bytes[len(index.bytes)-1] > 0 {
+	if index, ok := decodeIndex(stream, content); !ok || !index.countsFailedWrite(held) {
 		return nil
 	}
 	return errors.Join(os.Remove(file), vfs.OS().SyncDir(files.dir))

@@ -139,7 +139,22 @@ type blockIndex struct {
 	last         uint64   // the stream's last sequence
 	blocks       []uint64 // ascending
 	bytes        []uint64 // of the messages in each of them
+	lasts        []uint64 // the last sequence of each of them
 	lastChecksum []byte   // the end of the last block
+}
+
+// countsFailedWrite reports whether the index ends with a message that was never stored. held is the last sequence that
+// the block files have. A message that was stored and then lost differs: the index counts its bytes in the last block,
+// or places it in an earlier one.
+func (index blockIndex) countsFailedWrite(held uint64) bool {
+	last := len(index.blocks) - 1
+	if index.last != held+1 || index.bytes[last] > 0 {
+		return false
+	}
+	if last == 0 {
+		return index.blocks[0] == 1 // a later number means that the message was purged
+	}
+	return index.lasts[last-1] == held
 }
 
 // decodeIndex decodes the index file in which the NATS server lists a stream's block files. ok is false if the index is
@@ -164,7 +179,8 @@ func decodeIndex(stream string, file []byte) (index blockIndex, ok bool) {
 	for blocks := r.nth(1); blocks > 0 && !r.failed; blocks-- {
 		index.blocks = append(index.blocks, r.nth(1))
 		index.bytes = append(index.bytes, r.nth(1))
-		deleted := r.nth(5) // after the block's first and last sequence and time
+		index.lasts = append(index.lasts, r.nth(3)) // after the block's first sequence and time
+		deleted := r.nth(2)                         // after its last time
 		r.nth(2)
 		if deleted > 0 { // the set of the deleted sequences follows
 			_, n, err := avl.Decode(r.rest)
