@@ -100,7 +100,8 @@ func TestDashboardIsWithTheNotifier(t *testing.T) {
 	tier.Medium(t)
 	t.Parallel()
 	data := t.TempDir()
-	hub := startServe(t, "--data", data, "--site", "east", "--node", "n1", "--services", "policy,notifier")
+	// The hub stops first. Its port stays reserved, or its clients would reconnect to the site of another test.
+	hub := startServe(t, "--data", data, "--site", "east", "--node", "n1", "--services", "policy,notifier", "--nats-listen", sitetest.FreeAddress(t))
 	other := startServe(t, "--data", data, "--node", "n1", "--services", "journal", "--nats-url", hub.values["nats"])
 	if told := page(t, other.values["http"]); !strings.Contains(told, "at node n1: http://"+hub.values["http"]+"/") {
 		t.Errorf("the other process says %s", told)

@@ -95,7 +95,8 @@ func TestServicesInProcessesOfTheirOwn(t *testing.T) {
 	tier.Medium(t)
 	t.Parallel()
 	data := t.TempDir()
-	hub := startServe(t, "--data", data, "--site", "east", "--node", "n1", "--services", "policy")
+	// The hub stops first. Its port stays reserved, or its clients would reconnect to the site of another test.
+	hub := startServe(t, "--data", data, "--site", "east", "--node", "n1", "--services", "policy", "--nats-listen", sitetest.FreeAddress(t))
 	if hub.values["nbd"] != "" {
 		t.Errorf("a process without images listens for NBD: %v", hub.values)
 	}
