@@ -208,6 +208,23 @@ func TestUnitsAreHardened(t *testing.T) {
 	}
 }
 
+// A listener refuses a client whose user or process it cannot see.
+func TestUnitsSeeWhoConnects(t *testing.T) {
+	for name, u := range units(t) {
+		if verb := command(t, u)[1]; verb != "serve" && verb != "gateway" {
+			continue
+		}
+		for _, key := range []string{"PrivateUsers", "ProtectProc", "PrivatePIDs", "PrivateNetwork", "DynamicUser"} {
+			if got := u.Get("Service", key); got != "" {
+				t.Errorf("%s has %s=%s", name, key, got)
+			}
+		}
+		if families := u.Get("Service", "RestrictAddressFamilies"); !strings.Contains(families, "AF_NETLINK") {
+			t.Errorf("%s cannot ask who owns a TCP connection: it may use only %s", name, families)
+		}
+	}
+}
+
 // systemRoot is a system's root with the units installed, for systemd's own tools.
 func systemRoot(t *testing.T) string {
 	t.Helper()
