@@ -25,6 +25,7 @@ var (
 	ThirdRelease  = newRelease("0.3.0", "cef1df13fbadc446e7711c88aa4b163de431ee02")
 	FourthRelease = newRelease("0.4.0", "50c68b26b8ff332b3eb8714e13dd1b000eec13ad")
 	FifthRelease  = newRelease("0.5.0", "ece6a1f47ad249f426b3d50cc7acab0f1a599546")
+	SixthRelease  = newRelease("0.6.0", "2ee16a148b78adab5889315426e0e72d8c5206f3")
 )
 
 // releasesVariable names a folder with the binaries tidemark-VERSION, which are then not built.
@@ -71,7 +72,7 @@ func WithReleases(t *testing.T, test func(t *testing.T, old string), releases ..
 // EachRelease runs a test with the binary of each release.
 func EachRelease(t *testing.T, test func(t *testing.T, old string)) {
 	t.Helper()
-	WithReleases(t, test, FirstRelease, SecondRelease, ThirdRelease, FourthRelease, FifthRelease)
+	WithReleases(t, test, FirstRelease, SecondRelease, ThirdRelease, FourthRelease, FifthRelease, SixthRelease)
 }
 
 // EachEarlyRelease is EachRelease for those that have no checksums, and cannot read compacted control streams.
@@ -83,7 +84,7 @@ func EachEarlyRelease(t *testing.T, test func(t *testing.T, old string)) {
 // EachReleaseSinceSecond is EachRelease for those that have clusters and gateways.
 func EachReleaseSinceSecond(t *testing.T, test func(t *testing.T, old string)) {
 	t.Helper()
-	WithReleases(t, test, SecondRelease, ThirdRelease, FourthRelease, FifthRelease)
+	WithReleases(t, test, SecondRelease, ThirdRelease, FourthRelease, FifthRelease, SixthRelease)
 }
 
 // buildCommit builds the program from the repository's history.

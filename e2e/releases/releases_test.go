@@ -175,5 +175,5 @@ func TestRollingBackToRelease(t *testing.T) {
 			replaceNodeByNode(c, l, binary)
 			c.Nodes[0].ScrubFinds(harness.ClusterDirectory, 0)
 		}
-	}, harness.ThirdRelease, harness.FourthRelease, harness.FifthRelease)
+	}, harness.ThirdRelease, harness.FourthRelease, harness.FifthRelease, harness.SixthRelease)
 }

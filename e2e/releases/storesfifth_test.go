@@ -26,12 +26,22 @@ func TestStoredByFifthRelease(t *testing.T) {
 	t.Parallel()
 	t.Run("sites", func(t *testing.T) { openStoredSites(t, harness.FifthRelease, demandProven) })
 	t.Run("cluster", func(t *testing.T) { openStoredCluster(t, harness.FifthRelease, demandProven) })
-	t.Run("unattended", openStoredUnattended)
+	t.Run("unattended", func(t *testing.T) { openStoredUnattended(t, harness.FifthRelease, "2027-01-03T06:44:40") })
 }
 
-func openStoredUnattended(t *testing.T) {
+// TestStoredBySixthRelease does the same for 0.6.0, which left archives of the same kinds.
+func TestStoredBySixthRelease(t *testing.T) {
+	tier.Medium(t)
+	t.Parallel()
+	t.Run("sites", func(t *testing.T) { openStoredSites(t, harness.SixthRelease, demandProven) })
+	t.Run("cluster", func(t *testing.T) { openStoredCluster(t, harness.SixthRelease, demandProven) })
+	t.Run("unattended", func(t *testing.T) { openStoredUnattended(t, harness.SixthRelease, "2027-01-09T14:08:06") })
+}
+
+// openStoredUnattended opens an archive whose notifier has recorded a problem that began at that time.
+func openStoredUnattended(t *testing.T, release harness.Release, began string) {
 	var want struct{ Sums map[string]string }
-	folder := harness.FifthRelease.UnpackWith(t, "unattended", &want)
+	folder := release.UnpackWith(t, "unattended", &want)
 	if len(want.Sums) == 0 {
 		t.Fatalf("expected.json: %+v", want)
 	}
@@ -40,7 +50,7 @@ func openStoredUnattended(t *testing.T) {
 	east.Start()
 	west.Start()
 	awaitSums(west, want.Sums)
-	awaitStoredMessage(west)
+	awaitStoredMessage(west, began)
 
 	if peers := harness.Query[[]api.Peer](west, "mirror", "peer", "list", "vms"); len(peers) != 1 || peers[0].Bandwidth != 50e6/8 {
 		t.Errorf("the peer's cap of 50 Mbit/s is gone: %+v", peers)
@@ -79,8 +89,7 @@ func storedReceiver(t *testing.T) string {
 
 // awaitStoredMessage waits until the notifier shows the cause that the release has told. Silence would prove nothing,
 // and cannot be demanded: the archive grows older, so a reminder is due.
-func awaitStoredMessage(s *harness.Site) {
-	const began = "2027-01-03T06:44:40"
+func awaitStoredMessage(s *harness.Site, began string) {
 	nc, err := nats.Connect(s.URL())
 	if err != nil {
 		s.T.Fatal(err)
