@@ -209,7 +209,7 @@ func TestUnitsAreHardened(t *testing.T) {
 }
 
 // A listener refuses a client whose user or process it cannot see.
-func TestUnitsSeeWhoConnects(t *testing.T) {
+func TestUnitsSeeTheirClients(t *testing.T) {
 	for name, u := range units(t) {
 		if verb := command(t, u)[1]; verb != "serve" && verb != "gateway" {
 			continue

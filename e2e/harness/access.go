@@ -44,15 +44,15 @@ func GuardedSite(t *testing.T, name, cert, key string) *Site {
 	return s
 }
 
-// Certify writes a certificate for 127.0.0.1 that signs itself, and its key.
-func Certify(t *testing.T) (cert, key string) {
+// Certify writes a certificate for 127.0.0.1 and more addresses that signs itself, and its key.
+func Certify(t *testing.T, more ...net.IP) (cert, key string) {
 	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true,
+		SerialNumber: big.NewInt(1), IPAddresses: append(more, net.IPv4(127, 0, 0, 1)), NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &private.PublicKey, private)
 	if err != nil {

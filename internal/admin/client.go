@@ -156,6 +156,8 @@ func connectError(address, creds string, err error) error {
 	var file *keys.FileError
 	var untrusted *tls.CertificateVerificationError
 	switch {
+	case errors.As(err, new(*bus.RefusalError)):
+		return fault.New(fault.Denied, "NATS refuses the connection: %w", err)
 	case errors.Is(err, nats.ErrAuthorization), errors.Is(err, nats.ErrAuthExpired), errors.Is(err, nats.ErrNkeysNotSupported):
 		if creds != "" {
 			creds = " in " + creds

@@ -48,7 +48,7 @@ func (cfg Config) dial() (*bus.Bus, error) {
 	err = diagnose(to, err)
 	hadKey := cfg.Creds != "" || operatorErr == nil
 	switch {
-	case hadKey || fault.CodeOf(err) != fault.Denied:
+	case hadKey || fault.CodeOf(err) != fault.Denied || errors.As(err, new(*bus.RefusalError)):
 		return nil, err
 	case errors.Is(operatorErr, localsite.ErrNone):
 		return nil, fault.New(fault.Denied, "%w; at the site's own host, give --creds DATA/operator.nk", err)

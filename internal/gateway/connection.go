@@ -222,6 +222,8 @@ func (s *site) remedy(err error) string {
 	switch state := stateAfter(err); {
 	case errors.As(err, &file):
 		return "put the file back"
+	case errors.As(err, new(*bus.RefusalError)):
+		return "run the gateway as a user that the site admits"
 	case errors.Is(err, nats.ErrNkeysNotSupported):
 		return "the site asks for no key: give none for it"
 	case errors.Is(err, nats.ErrSecureConnWanted):
@@ -284,6 +286,8 @@ func (s *site) connection() (*nats.Conn, error) {
 	switch _, why := s.status(); {
 	case why == nil:
 		return nil, fault.New(fault.Timeout, "no connection to NATS at %s", redact.URL(s.URL))
+	case errors.As(why, new(*bus.RefusalError)):
+		return nil, fault.New(fault.Denied, "%w", why)
 	case errors.Is(why, nats.ErrAuthorization):
 		return nil, fault.New(fault.Denied, "%w: give other credentials with --creds", why)
 	default:

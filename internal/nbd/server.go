@@ -34,6 +34,9 @@ type Config struct {
 	// TLS has the server's certificate, and the authority for client certificates if those are required. Nil disables TLS.
 	// With it, TLS is optional on unix sockets and required on all others.
 	TLS *tls.Config
+	// Admit returns why a new connection is refused, as a [fault.Error] for the client, or nil. It must not block. If it is
+	// nil, every connection is admitted.
+	Admit func(net.Conn) error
 	// HangsUp makes a stopping server close its connections without answering. A client that reconnects then resends its
 	// requests, whereas it would pass an ESHUTDOWN on to its user.
 	HangsUp bool
@@ -49,6 +52,7 @@ type Server struct {
 	log      *slog.Logger
 	limits   Limits
 	tls      *tls.Config // nil: none
+	admits   func(net.Conn) error
 	hangsUp  bool
 	private  func(context.Context, []byte) ([]byte, Device)
 	metrics  *metrics
@@ -57,6 +61,7 @@ type Server struct {
 
 	admission    admission
 	budget       *semaphore.Weighted // of bytes in flight
+	refusals     *semaphore.Weighted // of refused clients that are being told why
 	largeSockets *semaphore.Weighted // of sockets with a large buffer
 }
 
@@ -68,7 +73,9 @@ func New(c Config) *Server {
 		log:          c.Log,
 		limits:       l,
 		tls:          c.TLS,
+		admits:       c.Admit,
 		hangsUp:      c.HangsUp,
+		refusals:     semaphore.NewWeighted(refusalsMax),
 		private:      c.Private,
 		metrics:      newMetrics(c.Registerer),
 		admission:    admission{sessionsMax: l.Connections, handshakesMax: l.Handshakes},
@@ -112,6 +119,9 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		}
 
 		backoff.Reset()
+		if s.turnAway(ctx, conn, &sessions) {
+			continue
+		}
 		handshakeCtx, cancel := context.WithTimeout(ctx, s.limits.HandshakeTimeout)
 		c := &clientConn{conn: conn, cancel: cancel}
 		if !s.admit(c) {

@@ -1,4 +1,4 @@
-// Package sockpeer asks the kernel which process is at the other end of a unix socket.
+// Package sockpeer asks the kernel which process or user is at the other end of a unix socket, or of a TCP connection within this machine.
 package sockpeer
 
 import (

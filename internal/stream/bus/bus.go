@@ -39,6 +39,7 @@ import (
 	"log/slog"
 	"net"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -320,7 +321,25 @@ func Reach(url string, options ...nats.Option) (nc *nats.Conn, err error) {
 			break
 		}
 	}
-	return nc, err
+	return nc, withReason(err)
+}
+
+// RefusalError is a [nats.ErrAuthorization] for which the server has given a reason.
+type RefusalError struct{ Reason string }
+
+func (e *RefusalError) Error() string { return e.Reason }
+
+func (e *RefusalError) Unwrap() error { return nats.ErrAuthorization }
+
+// withReason turns a refusal with a reason into a [RefusalError]. The client library has only the server's line for it.
+func withReason(err error) error {
+	if err == nil {
+		return nil
+	}
+	if reason, refused := strings.CutPrefix(err.Error(), "nats: Authorization Violation: "); refused {
+		return &RefusalError{Reason: reason}
+	}
+	return err
 }
 
 // Hangup reports whether a server accepted a connection and closed it at once.

@@ -58,7 +58,7 @@ type Cluster struct {
 	// Routes are where all servers listen, this one too. The first election waits for as many as are listed.
 	Routes []string
 	Zone   string
-	// Secret is the same at all servers. Without one the routes are plain text, and any server that reaches Listen can
+	// Secret is the same at all servers. Without one the routes are plain text, and [Config].LocalUsers decides which servers can
 	// join.
 	Secret string
 	// ExternalStamp is a file outside the data folder, by which an older copy of the folder is detected; empty for none.

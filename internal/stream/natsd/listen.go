@@ -35,9 +35,7 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, auth *authenticator)
 		if err := awaitAddress(ctx, cfg.Listen, "NATS clients"); err != nil {
 			return nil, err
 		}
-		if cfg.Auth {
-			opts.CustomClientAuthentication = auth
-		}
+		opts.CustomClientAuthentication = auth
 
 		srv, err := server.NewServer(opts)
 		if err != nil {

@@ -35,6 +35,11 @@
 // The server has one listener for clients. [Server.Relay] serves another over in-process connections (relay.go).
 // [Server.Serve] hands it the sockets of another (serve.go).
 //
+// # Admission
+//
+// With [Config].Auth, a client needs a key (users.go). Without it, and on routes without a secret, the user at the other
+// end of the connection decides (localusers.go).
+//
 // # What the server would destroy
 //
 // The server deletes or truncates what it cannot read. Package [jsfile], which alone knows the server's files and
@@ -89,6 +94,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"
+	"tidemark/internal/auth/localusers"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/memory"
@@ -134,9 +140,11 @@ type Config struct {
 	Log    *slog.Logger
 	// Advertise is the HOST:PORT that a cluster tells its clients for this server; empty: where it listens.
 	Advertise string
-	// Auth admits only Users. Without it any client that reaches the address may do everything.
+	// Auth admits only Users. Without it, every client that LocalUsers admits may do everything.
 	Auth  bool
 	Users []grants.User
+	// LocalUsers says which users may connect without Auth, and as a server of a cluster without a secret.
+	LocalUsers localusers.Rule
 	// UsersPending is set if the users are not known at the start. No key is then refused before [Server.SetUsers].
 	UsersPending bool
 	// TLS configures the listener; nil is plain text.
@@ -343,7 +351,7 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 	opts.TLSConfig = cfg.TLS.Clone()
 	opts.TLS = cfg.TLS != nil
 	opts.TLSTimeout = tlsTimeout.Seconds()
-	opts.AlwaysEnableNonce = cfg.Auth
+	opts.AlwaysEnableNonce = true
 	opts.NoSigs = true
 	opts.DontListen = cfg.noListener
 	opts.NoLog = false
@@ -353,6 +361,9 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 	}
 	if !electionsShortened {
 		cfg.Log.Warn("the elections of this NATS server cannot be shortened: a take-over may need 12 s")
+	}
+	if cfg.Cluster.Secret == "" {
+		opts.CustomRouterAuthentication = userCheck(cfg.LocalUsers.Guard(cfg.Log))
 	}
 	return opts, cfg.Cluster.configure(opts)
 }

@@ -1,6 +1,7 @@
 package natsd
 
 import (
+	"cmp"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -18,27 +19,21 @@ import (
 	"tidemark/internal/stream/natsd/jsfile"
 )
 
-// accounts returns the part of the NATS server's configuration that defines its accounts and users. With Config.Auth,
-// the lists of users are empty, because the [authenticator] admits clients. Without it, every client is admitted to the
-// ordinary account, and only the cluster's [Member] may use the system account.
+// accounts returns the part of the NATS server's configuration that defines its accounts. The [authenticator] admits
+// clients, so the server needs no users. Without Config.Auth there is one all the same, which tells clients that they need
+// no credentials, and admits those of a server that runs [Alone].
 func accounts(cfg Config, own *keys.Key) string {
 	const form = `
 accounts {
   %s { jetstream: enabled, users: %s }
-  SYS { users: %s }
+  SYS { users: [] }
 }
 system_account: SYS
 `
 	if cfg.Auth {
-		return fmt.Sprintf(form, jsfile.Account, "[]", "[]")
+		return fmt.Sprintf(form, jsfile.Account, "[]")
 	}
-	only := func(key *keys.Key) string { return fmt.Sprintf("[ { nkey: %s } ]", key.Public()) }
-	system := "[]"
-	if cfg.member != nil {
-		system = only(cfg.member.key)
-	}
-	// No client has this key: any client that reaches the address is admitted without credentials.
-	return fmt.Sprintf(form+"no_auth_user: %s\n", jsfile.Account, only(own), system, own.Public())
+	return fmt.Sprintf(form+"no_auth_user: %s\n", jsfile.Account, "[ { nkey: "+own.Public()+" } ]", own.Public())
 }
 
 // authenticator admits clients, and tracks their connections. The server's own list of users can also be changed at run
@@ -47,6 +42,8 @@ system_account: SYS
 type authenticator struct {
 	own    string // the public key of the process itself, which may do everything
 	member string // that of the [Member], in the system account; empty for a single server
+	// keyless is set for a server that asks for no key.
+	keyless userCheck
 
 	mu     sync.Mutex
 	server *server.Server // nil until it runs
@@ -62,6 +59,10 @@ func newAuthenticator(cfg Config, own *keys.Key) *authenticator {
 	a := &authenticator{own: own.Public(), conns: map[uint64]server.ClientAuthentication{}}
 	a.users = byKey(cfg.Users)
 	a.complete = !cfg.UsersPending
+	if !cfg.Auth {
+		a.keyless = cfg.LocalUsers.Guard(cfg.Log)
+		a.complete = true
+	}
 	if cfg.member != nil {
 		a.member = cfg.member.key.Public()
 	}
@@ -87,10 +88,15 @@ func byKey(users []grants.User) map[string]grants.User {
 }
 
 // Check admits a client connection that has signed the server's nonce with a known key, and gives it that key's account
-// and permissions. It implements [server.Authentication].
+// and permissions. At a server that asks for no key, it gives all permissions to an admitted user's connection that shows
+// no credentials. It implements [server.Authentication].
 func (a *authenticator) Check(c server.ClientAuthentication) bool {
 	opts := c.GetOpts()
-	if c.Kind() != server.CLIENT || !signed(opts.Nkey, opts.Sig, c.GetNonce()) {
+	if c.Kind() != server.CLIENT || (a.keyless != nil && !a.keyless.Check(c)) {
+		return false
+	}
+	anonymous := a.keyless != nil && cmp.Or(opts.Nkey, opts.Username, opts.Password, opts.Token) == ""
+	if !anonymous && !signed(opts.Nkey, opts.Sig, c.GetNonce()) {
 		return false
 	}
 
@@ -103,12 +109,13 @@ func (a *authenticator) Check(c server.ClientAuthentication) bool {
 
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.server != nil && opts.Nkey == a.member {
+	if a.server != nil && !anonymous && opts.Nkey == a.member {
 		c.RegisterUser(&server.User{Account: a.server.SystemAccount()})
 		return true
 	}
 	u, known := a.users[opts.Nkey]
-	admitted := known || opts.Nkey == a.own
+	unlimited := anonymous || opts.Nkey == a.own
+	admitted := known || unlimited
 	if a.server == nil || !admitted {
 		return false
 	}
@@ -116,7 +123,7 @@ func (a *authenticator) Check(c server.ClientAuthentication) bool {
 	if err != nil {
 		return false
 	}
-	if opts.Nkey == a.own {
+	if unlimited {
 		c.RegisterUser(&server.User{Account: acc})
 		return true
 	}

@@ -47,7 +47,7 @@ func TestWhenNATSRequiresKeys(t *testing.T) {
 		{name: "a server that is not ours", listen: "10.0.0.1:4222", outside: true},
 	} {
 		cfg := guardConfig(c.listen)
-		cfg.auth.required, cfg.insecure = c.auth, c.insecure
+		cfg.auth.required, cfg.admission.insecure = c.auth, c.insecure
 		if c.tls {
 			cfg.auth.natsTLS = tls
 		}
@@ -236,8 +236,8 @@ func TestTLSFlags(t *testing.T) {
 	}
 }
 
-// TestTLSOpensAnNBDAddress: it is what strangers could reach that needs protection.
-func TestTLSOpensAnNBDAddress(t *testing.T) {
+// TestClientCertificatesOpenAnNBDAddress: it is what strangers could reach that needs protection.
+func TestClientCertificatesOpenAnNBDAddress(t *testing.T) {
 	cfg := Config{
 		data: "d", services: AllServices(), durability: durabilitySync, journalBytesMax: defaultJournalBytes,
 		natsListen: defaultNATSListen, nbd: []string{"0.0.0.0:10809"},
@@ -246,6 +246,10 @@ func TestTLSOpensAnNBDAddress(t *testing.T) {
 		t.Error("without TLS it is allowed")
 	}
 	cfg.nbdTLS = tlsFlags{cert: "c", key: "k"}
+	if err := cfg.checkAddresses(); err == nil {
+		t.Error("without client certificates it is allowed")
+	}
+	cfg.nbdTLS.clientCA = "a"
 	if err := cfg.checkAddresses(); err != nil {
 		t.Error(err)
 	}

@@ -33,7 +33,7 @@ const backupCacheDefault, backupCacheMin = 256 << 20, 4 << 20
 type Backups struct {
 	nbd           []string
 	nbdTLS        tlsFlags
-	insecure      bool
+	admission     admissionFlags
 	scratch, from string
 	cache         flagvalue.Size
 }
@@ -46,7 +46,7 @@ func (cfg *Backups) Register(f *pflag.FlagSet) {
 	f.Var(&cfg.cache, "cache-size", "memory for the chunks that were read last")
 	f.StringVar(&cfg.from, "from", "", "for @latest and @TIME, use only the backups that this `site` has made")
 	cfg.nbdTLS.register(f, listenerNBD)
-	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without TLS")
+	cfg.admission.register(f)
 }
 
 func (cfg *Backups) check(file string) error {
@@ -58,9 +58,9 @@ func (cfg *Backups) check(file string) error {
 	case cfg.cache < backupCacheMin:
 		return fault.New(fault.Usage, "--cache-size must be at least %s", quantity.Size(backupCacheMin))
 	}
-	err := cfg.nbdTLS.check()
+	err := cmp.Or(cfg.nbdTLS.check(), cfg.admission.check())
 	for _, address := range cfg.nbd {
-		err = cmp.Or(err, checkNBD(address, cfg.insecure || cfg.nbdTLS.configured()))
+		err = cmp.Or(err, checkNBD(address, cfg.admission.nbdRule(cfg.nbdTLS)))
 	}
 	return err
 }
@@ -104,6 +104,7 @@ func (cfg *Backups) serve(ctx context.Context, exports nbd.Exports, timeouts pro
 	}
 	server := nbd.New(nbd.Config{
 		Exports: exports, Log: log.With("part", "nbd"), TLS: tls.Config(), HangsUp: true,
+		Admit:  cfg.admission.nbdGuard(cfg.nbdTLS, log),
 		Limits: nbd.Limits{DrainTimeout: timeouts.NBDDrain, HandshakeTimeout: timeouts.GatewayOpen, Handshakes: gatewayHandshakesMax},
 	})
 

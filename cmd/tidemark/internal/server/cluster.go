@@ -121,7 +121,7 @@ func nodeAddress(address string) (string, bool) {
 func (cfg *Config) checkClusterSecret() error {
 	const remedy = "give all nodes one --cluster-secret-file (`tidemark access key cluster.secret` makes one), or say --insecure"
 	c := &cfg.cluster
-	if c.secretFile != "" || cfg.insecure {
+	if c.secretFile != "" || cfg.admission.insecure {
 		return nil
 	}
 	for i, address := range append([]string{c.listen}, c.join...) {

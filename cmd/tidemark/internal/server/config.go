@@ -83,7 +83,7 @@ type Config struct {
 	backups          backupFlags
 	freezer          freezerSocket
 	hostGateway      string
-	insecure         bool
+	admission        admissionFlags
 	newSite          bool
 }
 
@@ -113,7 +113,7 @@ func (cfg *Config) Register(f *pflag.FlagSet) {
 	cfg.backups.register(f)
 	cfg.freezer.register(f)
 	f.StringVar(&cfg.hostGateway, "host-gateway", "", "data `folder` of this host's 'gateway --in-site', which then runs in this process")
-	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without credentials or TLS")
+	cfg.admission.register(f)
 }
 
 // Validate completes and validates the configuration. flags has the parsed flags of [Config.Register]. Validate reads
@@ -157,7 +157,7 @@ func (cfg *Config) check() error {
 	if err := cfg.nbdTLS.check(); err != nil {
 		return err
 	}
-	if err := cfg.auth.check(); err != nil {
+	if err := cmp.Or(cfg.auth.check(), cfg.admission.check()); err != nil {
 		return err
 	}
 	if err := cmp.Or(cfg.webhooks.check(), cfg.notify.check()); err != nil {
@@ -228,20 +228,20 @@ func (cfg *Config) checkAddresses() error {
 		cfg.nbd = nil // the process has no images to serve
 	}
 	if cfg.NATSURL == "" && !cfg.public.configured() {
-		allowed := cfg.insecure || cfg.auth.natsTLS.configured()
+		allowed := cfg.admission.insecure || cfg.auth.natsTLS.configured()
 		const protection = "--nats-tls-cert and --nats-tls-key, which also demand a user's key"
 		if err := checkListener("nats-listen", cfg.natsListen, protection, allowed); err != nil {
 			return fmt.Errorf("%w (--listen HOST opens NATS to other hosts, and makes certificates and keys itself)", err)
 		}
 	}
 	if cfg.http != "" {
-		allowed := cfg.insecure || cfg.auth.httpToken != "" || cfg.auth.httpTLS.configured()
+		allowed := cfg.admission.insecure || cfg.auth.httpToken != "" || cfg.auth.httpTLS.configured()
 		if err := checkListener("http", cfg.http, "--http-token-file or --http-tls-cert and --http-tls-key", allowed); err != nil {
 			return err
 		}
 	}
 	for _, address := range cfg.nbd {
-		if err := checkNBD(address, cfg.insecure || cfg.nbdTLS.configured()); err != nil {
+		if err := checkNBD(address, cfg.admission.nbdRule(cfg.nbdTLS)); err != nil {
 			return err
 		}
 	}

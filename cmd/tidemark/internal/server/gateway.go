@@ -50,7 +50,8 @@ type Gateway struct {
 	nbdTLS                   tlsFlags
 	http                     gatewayHTTP
 	freezer                  freezerSocket
-	insecure, inSite         bool
+	admission                admissionFlags
+	inSite                   bool
 
 	// Validate sets these.
 	client         gateway.Config
@@ -72,7 +73,7 @@ func (cfg *Gateway) Register(f *pflag.FlagSet) {
 	cfg.http.register(f)
 	cfg.freezer.register(f)
 	f.BoolVar(&cfg.inSite, "in-site", false, "run in the process of this host's 'serve --host-gateway', which is faster; its restart then disconnects the clients")
-	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without a token or TLS")
+	cfg.admission.register(f)
 }
 
 // Validate completes and validates the configuration. flags has the parsed flags of [Gateway.Register]. Validate reads
@@ -98,15 +99,15 @@ func (cfg *Gateway) Validate(flags *pflag.FlagSet) (err error) {
 	}
 
 	// The first error of the following checks is reported.
-	err = cmp.Or(cfg.client.Check(), cfg.nbdTLS.check())
+	err = cmp.Or(cfg.client.Check(), cfg.nbdTLS.check(), cfg.admission.check())
 	if cfg.inSite {
 		cfg.settings = cfg.settingsForSite(flags)
 		err = cmp.Or(err, checkSiteSocket("in-site", cfg.data))
 	}
 	for _, address := range cfg.nbd {
-		err = cmp.Or(err, checkNBD(address, cfg.insecure || cfg.nbdTLS.configured()))
+		err = cmp.Or(err, checkNBD(address, cfg.admission.nbdRule(cfg.nbdTLS)))
 	}
-	if err = cmp.Or(err, cfg.http.check(flags, cfg.insecure)); err != nil {
+	if err = cmp.Or(err, cfg.http.check(flags, cfg.admission.insecure)); err != nil {
 		return err
 	}
 	cfg.nbdCertificate, err = cfg.nbdTLS.open()
@@ -134,11 +135,11 @@ func (cfg *Gateway) listen(ctx context.Context) (all []net.Listener, err error) 
 	all, err = passedListeners()
 	if err == nil && len(all) == 0 && len(cfg.nbd) == 0 {
 		cfg.nbd = []string{UnixPrefix + filepath.Join(cfg.data, "nbd.sock")}
-		err = checkNBD(cfg.nbd[0], false)
+		err = checkNBD(cfg.nbd[0], cfg.admission.rule)
 	}
 	for _, l := range all {
 		if l.Addr().Network() != "unix" {
-			err = cmp.Or(err, checkNBD(l.Addr().String(), cfg.insecure || cfg.nbdTLS.configured()))
+			err = cmp.Or(err, checkNBD(l.Addr().String(), cfg.admission.nbdRule(cfg.nbdTLS)))
 		}
 	}
 	for i := 0; i < len(cfg.nbd) && err == nil; i++ {
@@ -213,6 +214,7 @@ func (cfg *Gateway) serve(ctx context.Context, timeouts program.Timeouts, log *s
 	server := nbd.New(nbd.Config{
 		Exports: client.Exports(), Log: log.With("part", "nbd"), Registerer: metrics,
 		TLS: cfg.nbdCertificate.Config(), HangsUp: true, Memory: guard,
+		Admit:   cfg.admission.nbdGuard(cfg.nbdTLS, log),
 		Private: cfg.serveHelpers(client, log),
 		Limits:  nbd.Limits{DrainTimeout: timeouts.NBDDrain, HandshakeTimeout: timeouts.GatewayOpen, Handshakes: gatewayHandshakesMax},
 	})

@@ -42,7 +42,7 @@ func (h *gatewayHTTP) register(f *pflag.FlagSet) {
 // check validates the flags, and reads the files that they name.
 func (h *gatewayHTTP) check(given *pflag.FlagSet, insecure bool) (err error) {
 	cfg := &h.flags
-	cfg.insecure = insecure
+	cfg.admission.insecure = insecure
 	if err := cmp.Or(cfg.auth.check(), cfg.checkAddresses(), cfg.checkUsed(given)); err != nil {
 		return err
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/coreos/go-systemd/v22/daemon"
 
+	"tidemark/internal/auth/localusers"
 	"tidemark/internal/base/fault"
 )
 
@@ -63,12 +64,16 @@ func checkListener(flag, address, protection string, allowed bool) error {
 	return nil
 }
 
-// checkNBD validates a value of --nbd, which is HOST:PORT or unix:PATH. Unless allowed is set, it rejects an address
-// that other machines can reach.
-func checkNBD(address string, allowed bool) error {
+// checkNBD validates a value of --nbd, which is HOST:PORT or unix:PATH. It rejects an address for other machines if users
+// would refuse all their clients, whose users cannot be told.
+func checkNBD(address string, users localusers.Rule) error {
 	path, isUnix := strings.CutPrefix(address, UnixPrefix)
 	if !isUnix {
-		return checkListener("nbd", address, "--nbd-tls-cert and --nbd-tls-key", allowed)
+		if host, err := SplitAddress(address); err == nil && !isLoopback(host) && !users.All {
+			return fault.New(fault.Usage, "--nbd %s can be reached from other hosts, whose clients need certificates: listen on 127.0.0.1, "+
+				"give --nbd-tls-client-ca with --nbd-tls-cert and --nbd-tls-key, or admit every client with --insecure", address)
+		}
+		return checkListener("nbd", address, "", true) // only the syntax is left to check
 	}
 	if len(path) == 0 || len(path) > UnixPathMax {
 		return fault.New(fault.Usage, "--nbd %q: the path of a socket has 1 to %d bytes", address, UnixPathMax)

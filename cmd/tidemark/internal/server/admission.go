@@ -1,0 +1,53 @@
+package server
+
+import (
+	"fmt"
+	"log/slog"
+	"net"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"tidemark/internal/auth/localusers"
+)
+
+// admissionFlags say which users may use the TCP listeners that ask for no key and no client certificate.
+type admissionFlags struct {
+	groups   []string
+	insecure bool
+	rule     localusers.Rule // set by check
+}
+
+func (a *admissionFlags) register(f *pflag.FlagSet) {
+	f.StringSliceVar(&a.groups, "allow-group", nil, "`group` whose members may use the TCP listeners that ask for no key or client certificate, as root and this process's user may; may be repeated")
+	f.BoolVar(&a.insecure, "insecure", false, "admit every client at the listeners that ask for no credentials, and allow them beyond this host")
+}
+
+// check looks the groups up.
+func (a *admissionFlags) check() error {
+	a.rule = localusers.Rule{All: a.insecure}
+	for _, name := range a.groups {
+		if strings.TrimSpace(name) == "" {
+			continue
+		}
+		group, err := localusers.LookupGroup(name)
+		if err != nil {
+			return fmt.Errorf("--allow-group: %w", err)
+		}
+		a.rule.Groups = append(a.rule.Groups, group)
+	}
+	return nil
+}
+
+// nbdRule returns which users NBD serves over TCP. A client with a certificate needs no other right.
+func (a *admissionFlags) nbdRule(tls tlsFlags) localusers.Rule {
+	if tls.clientCA != "" {
+		return localusers.Rule{All: true}
+	}
+	return a.rule
+}
+
+// nbdGuard returns the check of new NBD connections.
+func (a *admissionFlags) nbdGuard(tls tlsFlags, log *slog.Logger) func(net.Conn) error {
+	return a.nbdRule(tls).Guard(log.With("part", "nbd"))
+}
