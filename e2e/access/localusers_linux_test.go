@@ -148,6 +148,54 @@ func TestOtherUsersRunNoCommand(t *testing.T) {
 	}
 }
 
+func TestStatusNotesThatQemuIsAdmitted(t *testing.T) {
+	tier.Medium(t)
+	otheruser.Need(t)
+	t.Parallel()
+	accounts := t.TempDir()
+	write := func(name, text string) {
+		if err := os.WriteFile(filepath.Join(accounts, name), []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write("passwd", "libvirt-qemu:x:64055:64055::/:/bin/false\n")
+	write("group", "kvm:x:900:libvirt-qemu\nstaff:x:901:\n")
+	withAccounts := []string{"unshare", "--mount", "sh", "-ec", `mount --bind "$0/passwd" /etc/passwd; mount --bind "$0/group" /etc/group; exec "$@"`, accounts}
+	openThroughGateway := func(url, image string, flags ...string) {
+		g := harness.NewGateway(t, []string{url}, append(flags, "--allow-group", "kvm")...)
+		g.Within = withAccounts
+		g.Start()
+		g.Dial(image)
+	}
+
+	s := harness.NewSite(t, "east", "--allow-group", "staff")
+	s.Within = withAccounts
+	s.Start()
+	s.Must("pool", "create", "vms")
+	s.Must("image", "create", "vms/db/vda", "--size", "1MiB")
+	expect := func(want ...string) {
+		t.Helper()
+		harness.Await(t, harness.WaitTimeout, "the note", func() error {
+			got := harness.Query[struct {
+				AdmitQemu []string `json:"admit_qemu"`
+			}](s, "status").AdmitQemu
+			return harness.Unless(slices.Equal(got, want), "%q", got)
+		})
+		if out := s.Must("status"); strings.Contains(out, "guests are not confined") != (len(want) > 0) {
+			t.Errorf("with %q: %s", want, out)
+		}
+	}
+	openThroughGateway(s.URL(), "vms/db/vda") // it has no TCP listener
+	expect()
+
+	s.Must("image", "create", "vms/web/vda", "--size", "1MiB")
+	openThroughGateway(s.URL(), "vms/web/vda", "--name", "g", "--nbd", sitetest.FreeAddress(t))
+	expect("gateway g")
+
+	write("group", "staff:x:901:libvirt-qemu\n") // a new member needs no restart
+	expect("gateway g", "node east-1")
+}
+
 // The user of another machine cannot be told, so its right is a client certificate.
 func TestRemoteNBDNeedsClientCertificates(t *testing.T) {
 	tier.Medium(t)

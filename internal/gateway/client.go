@@ -69,6 +69,8 @@ type Config struct {
 	FS      vfs.FS        // nil: the operating system's
 	Budget  memory.Budget // zero if memory is not limited
 	Freezer freezer.Func  // freezes the users of images on this host; nil if nothing does
+	// AdmitsQemu reports whether the qemus of guests can use a TCP listener of the gateway. It may be nil.
+	AdmitsQemu func() bool
 	// InSite is set if the client runs in the process of a site, whose owners it then reaches through memory.
 	InSite bool
 	// Separate keeps a gateway out of its site's process, and reports whether it is outside already. It is nil for one that
@@ -159,6 +161,7 @@ func (cfg Config) env() (c clientEnv, err error) {
 		refusalsChanged: new(wait.Signal),
 		boot:            cmp.Or(cfg.Boot, thisBoot()),
 		freezer:         cfg.Freezer,
+		admitsQemu:      cfg.AdmitsQemu,
 		dialer:          transport.Dialer{Memory: cfg.InSite},
 	}
 	if err := cfg.Check(); err != nil {

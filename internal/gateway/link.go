@@ -47,6 +47,8 @@ type clientEnv struct {
 	logger    *slog.Logger
 	losses    *loss.Tracker // nil unless it is a gateway
 	freezer   freezer.Func  // nil if it freezes nothing
+	// admitsQemu is that of [Config].
+	admitsQemu func() bool
 	// refusalsChanged is notified when the client begins or ceases to be able to use a site.
 	refusalsChanged *wait.Signal
 	// The running links divide the budget for cached writes.

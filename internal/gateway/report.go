@@ -18,17 +18,23 @@ import (
 func (l *link) keepReporting(ctx context.Context, at route, ended <-chan struct{}) {
 	var reported api.SiteReport // the last report sent; an empty report need not be sent on a new connection
 	oneSite := len(l.sites) == 1
+	admitsQemu := l.admitsQemu != nil && l.admitsQemu()
 	for !wait.Fired(ended) {
 		sitesChanged := l.refusalsChanged.Watch()
 		losses, lossesChanged := l.watchLosses()
 		current := api.SiteReport{
 			Client: l.hello.Client, Incarnation: l.hello.Incarnation, Refused: l.refusedSites(at), Losses: losses, OneSite: oneSite,
+			AdmitsQemu: admitsQemu,
 		}
 		upToDate := slices.Equal(current.Refused, reported.Refused) &&
 			slices.Equal(current.Losses, reported.Losses) &&
-			current.OneSite == reported.OneSite
+			current.OneSite == reported.OneSite &&
+			current.AdmitsQemu == reported.AdmitsQemu
 		if !upToDate {
 			switch err := l.report(ctx, at, current); {
+			case admitsQemu && fault.CodeOf(err) == fault.Usage: // release 0.6.0 takes a report only without AdmitsQemu
+				admitsQemu = false
+				continue
 			case oneSite && fault.CodeOf(err) == fault.Usage: // release 0.3.0 takes a report only without OneSite
 				oneSite = false
 				continue

@@ -110,7 +110,7 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func()) error {
 		if err := s.Followers.AwaitLoaded(inner); err != nil {
 			return err
 		}
-		reports := append(s.Reports, s.reportDisk, s.reportNATS, s.reportDiverged)
+		reports := append(s.Reports, s.reportDisk, s.reportNATS, s.reportDiverged, s.reportAdmission)
 		report := Reporting(s.Node.Name, s.Name, s.Statuses, s.answerQuestion, reports...)
 		handlers := append(s.Handlers, report, api.JournalDiscard.Handle(s.discardJournal))
 		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, handlers...)
@@ -125,6 +125,12 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func()) error {
 		return fmt.Errorf("%s: %w", s.Name, err)
 	}
 	return nil
+}
+
+func (s Service) reportAdmission(r *api.Report) {
+	if s.Node.AdmitsQemu != nil && s.Node.AdmitsQemu() {
+		r.AdmitQemu = append(r.AdmitQemu, "node "+s.Node.Name)
+	}
 }
 
 // Reporting returns the handler that reports the statuses of a service's directories: of all directories or, if the
@@ -148,6 +154,7 @@ func Reporting(node, service string, statuses func() []api.ReportedStatus,
 			}
 		}
 		out.Hypervisors = overview.HypervisorsOf(all)
+		out.AdmitQemu = overview.GatewaysAdmittingQemu(all)
 		out.Unchecked = overview.UncheckedOf(all)
 		logged := growth.observe(all)
 		out.Logged = &logged

@@ -54,6 +54,19 @@ func (r Rule) Admits(id uint32) bool {
 	return slices.ContainsFunc(r.Groups, func(g user.Group) bool { return slices.Contains(memberOf, g.Gid) })
 }
 
+// AdmitsQemu reports whether the rule admits the user under which libvirt runs the qemus of all guests. Each of them can
+// then open the disks of the others.
+func (r Rule) AdmitsQemu() bool {
+	return slices.ContainsFunc([]string{"libvirt-qemu", "qemu"}, func(name string) bool { // Debian's, and the others'
+		account, err := user.Lookup(name)
+		if err != nil {
+			return false
+		}
+		id, err := strconv.ParseUint(account.Uid, 10, 32)
+		return err == nil && r.Admits(uint32(id))
+	})
+}
+
 // String names the users and groups that the rule admits.
 func (r Rule) String() string {
 	admitted := []string{"root"}

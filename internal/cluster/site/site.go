@@ -48,6 +48,8 @@ type Node struct {
 	// Authority is the certificate, in PEM, of the site's own authority, which has signed what that NATS shows. It is
 	// empty without `serve --listen`, and with a certificate of the operator's.
 	Authority string
+	// AdmitsQemu reports whether the qemus of guests can use a TCP listener of the process. It may be nil.
+	AdmitsQemu func() bool
 }
 
 // ReplicaDir returns the folder of the node's copy of a directory.

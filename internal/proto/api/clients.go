@@ -171,6 +171,8 @@ type ClientsStatus struct {
 	AbsentClients []KnownClient `json:"absent_clients,omitempty"`
 	// RefusedClients are the connected clients that cannot use another of their sites.
 	RefusedClients []KnownClient `json:"refused_clients,omitempty"`
+	// AdmitQemu names the connected clients that report [SiteReport].AdmitsQemu.
+	AdmitQemu []string `json:"admit_qemu,omitempty"`
 	// Evictions are those of the clients that are not evicted as a whole.
 	Evictions []Eviction `json:"evictions,omitempty"`
 	// Losses are those that connected gateways report, unless an eviction explains them.

@@ -68,6 +68,8 @@ type Report struct {
 	Protection map[string]Protection `json:"protection,omitempty"`
 	// Hypervisors sums up the guests of all directories. Releases up to 0.5.0 send none.
 	Hypervisors []Hypervisor `json:"hypervisors,omitempty"`
+	// AdmitQemu names this node and the gateways of its directories, if the qemus of guests can use their TCP listeners.
+	AdmitQemu []string `json:"admit_qemu,omitempty"`
 	// Unchecked has the directories that may have a problem which the host cannot see now. Releases up to 0.5.0 send none.
 	Unchecked Unchecked `json:"unchecked,omitzero"`
 	// SoftLogs are a replayer's soft logs, including those of directories that it does not host.

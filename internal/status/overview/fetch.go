@@ -136,6 +136,7 @@ type Reports struct {
 	Protection   map[string]api.Protection // by pool
 	NATSFaults   []NodeFault
 	Hypervisors  []api.Hypervisor
+	AdmitQemu    []string // see [api.Report]
 	Unchecked    api.Unchecked
 	Repositories []api.RepoHealth // once for each host that reports it
 }
@@ -172,6 +173,7 @@ func FetchReports(ctx context.Context, nc *nats.Conn, instances []api.Instance, 
 		all.Diverged = append(all.Diverged, r.Diverged...)
 		all.Repositories = append(all.Repositories, r.Repositories...)
 		all.Hypervisors = mergeHypervisors(append(all.Hypervisors, r.Hypervisors...))
+		all.AdmitQemu = slices.Compact(slices.Sorted(slices.Values(append(all.AdmitQemu, r.AdmitQemu...))))
 		all.addUnchecked(r)
 		all.addDisk(r)
 		all.addProtection(r)

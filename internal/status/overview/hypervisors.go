@@ -72,6 +72,31 @@ func ExposureNotes(all []api.Hypervisor) (notes []Cause) {
 	return notes
 }
 
+// GatewaysAdmittingQemu names the gateways of some directories whose TCP listeners the qemus of guests can use.
+func GatewaysAdmittingQemu(all []api.ReportedStatus) (names []string) {
+	for _, d := range all {
+		for _, name := range d.AdmitQemu {
+			names = append(names, "gateway "+name)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// ConfinementNotes returns a note if there are processes, named as in [api.Report].AdmitQemu, at which a guest's qemu can
+// open the disks of other guests.
+func ConfinementNotes(processes []string) []Cause {
+	if len(processes) == 0 {
+		return nil
+	}
+	return []Cause{{
+		Condition: "unconfined guests", Rank: condition.Noted, What: Some(processes, namesShown),
+		Message: "guests are not confined: --allow-group or --insecure admits qemu's user over TCP, so each qemu can open every disk there; " +
+			"give the guests a gateway's socket instead",
+		Command: "tidemark help guest protect",
+	}}
+}
+
 // GatewayPlaces returns lines that say whether each hypervisor's gateway runs in the site's process or in its own
 // process, and why. Hypervisors with the same answer share a line.
 func GatewayPlaces(all []api.Hypervisor) []string {

@@ -54,6 +54,8 @@ type siteStatus struct {
 	Protection  []overview.PoolProtection `json:"protection"`
 	Drills      []api.PlanDrills          `json:"drills,omitempty"`
 	Hypervisors []api.Hypervisor          `json:"hypervisors,omitempty"`
+	// AdmitQemu is as in [api.Report].
+	AdmitQemu []string `json:"admit_qemu,omitempty"`
 
 	notes    []overview.Cause // what the plain status shows although it is no condition
 	steps    hints.Line       // of all remedies
@@ -145,7 +147,8 @@ func statusOf(survey admin.Survey) siteStatus {
 
 	status.transitions = survey.TransitionNotes()
 	status.Hypervisors = survey.Reports.Hypervisors
-	status.notes = overview.ExposureNotes(status.Hypervisors)
+	status.AdmitQemu = survey.Reports.AdmitQemu
+	status.notes = status.guestNotes()
 	if len(survey.SingleMasters) > 0 {
 		status.notes = append(status.notes, singleMasterNote(survey.Survey, survey.SingleMasters))
 	}
@@ -158,6 +161,10 @@ func statusOf(survey admin.Survey) siteStatus {
 		status.notes = append(status.notes, receiversNote())
 	}
 	return status
+}
+
+func (s siteStatus) guestNotes() []overview.Cause {
+	return append(overview.ExposureNotes(s.Hypervisors), overview.ConfinementNotes(s.AdmitQemu)...)
 }
 
 // nodesOf groups instances by node, in the order of the nodes' names.
@@ -189,7 +196,7 @@ func (s siteStatus) table(t *term.Table) {
 		t.Message("NOTE  " + note.What + "  " + note.Message)
 		t.Gap()
 	}
-	for _, note := range overview.ExposureNotes(s.Hypervisors) {
+	for _, note := range s.guestNotes() {
 		t.Message("NOTE  " + note.What + "  " + note.Message + "  " + note.Advice + " " + note.Command)
 		t.Gap()
 	}

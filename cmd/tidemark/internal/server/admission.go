@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"strings"
 
 	"github.com/spf13/pflag"
@@ -50,4 +51,18 @@ func (a *admissionFlags) nbdRule(tls tlsFlags) localusers.Rule {
 // nbdGuard returns the check of new NBD connections.
 func (a *admissionFlags) nbdGuard(tls tlsFlags, log *slog.Logger) func(net.Conn) error {
 	return a.nbdRule(tls).Guard(log.With("part", "nbd"))
+}
+
+// nbdAdmitsQemu reports whether the guests' qemus can use one of these NBD listeners, without a certificate.
+func (a *admissionFlags) nbdAdmitsQemu(tls tlsFlags, listeners []net.Listener) bool {
+	isTCP := func(l net.Listener) bool { return l.Addr().Network() == "tcp" }
+	return tls.clientCA == "" && slices.ContainsFunc(listeners, isTCP) && a.rule.AdmitsQemu()
+}
+
+// admitsQemu reports whether the guests' qemus can use a TCP listener of the process, without credentials.
+func (p *process) admitsQemu() bool {
+	cfg := &p.cfg
+	keyless := cfg.NATSURL == "" && !cfg.requiresAuth()
+	secretless := cfg.cluster.listen != "" && cfg.cluster.secret == ""
+	return cfg.admission.nbdAdmitsQemu(cfg.nbdTLS, p.nbd) || ((keyless || secretless) && cfg.admission.rule.AdmitsQemu())
 }

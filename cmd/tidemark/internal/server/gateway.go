@@ -188,6 +188,12 @@ func (cfg *Gateway) serve(ctx context.Context, timeouts program.Timeouts, log *s
 	cfg.client.Separate = stay.Separate
 	cfg.client.Apart = stay.Apart
 	cfg.client.Freezer = freezer.At(string(cfg.freezer), cfg.data)
+	listeners := stay.Listeners
+	listening := make(chan struct{}) // a link with undelivered writes can ask before the listeners are open
+	cfg.client.AdmitsQemu = func() bool {
+		<-listening
+		return cfg.admission.nbdAdmitsQemu(cfg.nbdTLS, listeners)
+	}
 	client, err := gateway.Open(cfg.client)
 	if err != nil {
 		return err
@@ -195,18 +201,16 @@ func (cfg *Gateway) serve(ctx context.Context, timeouts program.Timeouts, log *s
 	defer closeGateway(ctx, client, log)
 
 	web, err := cfg.http.listen(ctx)
-	if err != nil {
-		return err
-	}
 	if web != nil {
 		// The HTTP server closes this listener itself. This call is for a failure before that server runs.
 		defer func() { _ = web.Close() }()
 	}
-	listeners := stay.Listeners
-	if listeners == nil {
-		if listeners, err = cfg.listen(ctx); err != nil {
-			return err
-		}
+	if err == nil && listeners == nil {
+		listeners, err = cfg.listen(ctx)
+	}
+	close(listening)
+	if err != nil {
+		return err
 	}
 
 	metrics := telemetry.NewRegistry(Version().Version)

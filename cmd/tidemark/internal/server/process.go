@@ -371,7 +371,7 @@ func (p *process) join(ctx context.Context) error {
 	p.node = site.Node{
 		Site: identity, Name: p.cfg.node, Zone: p.cfg.cluster.zone, Incarnation: incarnation, Data: p.cfg.data, DataID: p.dataID,
 		URL: endpoint.URL, Auth: endpoint.Auth, Authority: endpoint.Authority,
-		FailureTimeout: p.cfg.failureTimeout(),
+		FailureTimeout: p.cfg.failureTimeout(), AdmitsQemu: p.admitsQemu,
 	}
 	p.log.Info("joined the site", "site", identity.Name, "uuid", identity.UUID, "node", p.node.Name, "incarnation", incarnation)
 	return nil

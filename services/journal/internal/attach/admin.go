@@ -115,6 +115,10 @@ func (srv *Server) Status() (s api.ClientsStatus) {
 			s.RefusedClients = append(s.RefusedClients, c)
 		}
 
+		if srv.connOf(c.ID).lastReport().AdmitsQemu {
+			s.AdmitQemu = append(s.AdmitQemu, c.Name)
+		}
+
 		// An evicted client is evicted from all its images, so they are not listed one by one.
 		if evicted {
 			continue
