@@ -139,12 +139,26 @@ func TestOtherUsersRunNoCommand(t *testing.T) {
 		t.Errorf("%v: %s", err, out)
 	}
 	expectRefusalLogged(t, s.Process)
+	tunnelled := []string{"--nats-url", "nats://" + tunnel(t, s.NATS), "pool", "list"}
+	if r := harness.RunCommand(t, nil, tunnelled...); r.Code != 5 || !namesTheWayIn(r.Stderr) {
+		t.Error(r)
+	}
+
+	s.Terminate()
+	s.Flags = []string{"--auth"}
+	s.Start()
+	if r := harness.RunCommand(t, nil, append(tunnelled, "--creds", filepath.Join(s.Data(), "operator.nk"))...); r.Code != 0 {
+		t.Errorf("with a key: %s", r)
+	}
 
 	s.Terminate()
 	s.Flags = []string{"--allow-group", otheruser.Group}
 	s.Start()
 	if out, err := asOtherUser(t, command...); err != nil {
 		t.Errorf("a member of the group: %v: %s", err, out)
+	}
+	if r := harness.RunCommand(t, nil, tunnelled...); r.Code != 0 {
+		t.Errorf("through a member's tunnel: %s", r)
 	}
 }
 
