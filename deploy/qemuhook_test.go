@@ -81,6 +81,21 @@ func TestHookWithoutProgramsRefusesOnlyProtectedGuests(t *testing.T) {
 	})
 }
 
+func TestHookTellsOfEveryDomainThatStarts(t *testing.T) {
+	const failing = `env() { echo "$@" >call; echo broken; echo broken >&2; return 1; }`
+	eachShell(t, func(t *testing.T, h hookHost) {
+		for _, operation := range []string{"start", "started", "release"} {
+			if out, err := h.run(failing, plainDomain, operation); err != nil || out != "" {
+				t.Errorf("a failure at %s affects an unprotected domain: %v: %s", operation, err, out)
+			}
+			call, err := os.ReadFile(filepath.Join(h.folder, "call"))
+			if want := "timeout 10 tidemark guest hook -- our web " + operation + " begin -\n"; string(call) != want {
+				t.Errorf("it runs %q, want %q: %v", call, want, err)
+			}
+		}
+	})
+}
+
 func TestHookPassesOnItsInputAndTheWait(t *testing.T) {
 	const echo = `env() { printf '%s|' "$@"; while IFS= read -r got; do printf '%s\n' "$got"; done; }`
 	eachShell(t, func(t *testing.T, h hookHost) {

@@ -44,6 +44,10 @@
 // A guest is exposed while its qemu lacks that policy (exposed.go). Errors that reach a guest are noted and reported
 // (ioerrors.go), and a guest that a restart would give errors keeps the gateway out of its site's process (separate.go).
 //
+// # Confinement
+//
+// The hook and the watcher also note the disks of every domain for package confine, and commands add grants (grant.go).
+//
 // # Definitions
 //
 // Checks, drills and starts get the definition for a host from next.go. It is the host's own, one that is built from the

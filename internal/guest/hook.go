@@ -10,6 +10,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/device"
+	"tidemark/internal/guest/confine"
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/record"
 	"tidemark/internal/proto/deviceproto"
@@ -17,7 +18,7 @@ import (
 )
 
 // runFolder has the stage of each domain that is starting. A reboot empties it.
-const runFolder = "/run/libvirt/tidemark"
+const runFolder = confine.Folder
 
 // stage is what one call of the hook tells the next about a domain.
 //
@@ -72,6 +73,8 @@ func localHook() *hook {
 
 // Hook returns an error if the domain must not start at this host.
 func Hook(ctx context.Context, call HookCall) error {
+	// A failure stops no guest here. A gateway that needs the note refuses qemu, and says why.
+	_ = localFiles("").noteDomain(call)
 	return localHook().run(ctx, call)
 }
 

@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/device"
+	"tidemark/internal/guest/confine"
 	"tidemark/internal/proto/deviceproto"
 )
 
@@ -105,9 +106,11 @@ func (root localFiles) separateNeeds() (all []Vulnerable, _ error) {
 	return all, nil
 }
 
-// PrepareGateway runs as root before a gateway starts. It stores the list that [GuestsNeedingSeparation] needs in a
-// file that the gateway's user may read, because only root may read libvirt's files.
-func PrepareGateway() error { return localFiles("").noteSeparateNeeds() }
+// PrepareGateway runs as root before a gateway starts. It stores what [GuestsNeedingSeparation] and package confine
+// need in files that the gateway's user may read, because only root may read libvirt's files.
+func PrepareGateway() error {
+	return errors.Join(new(confine.Host).Note(), localFiles("").noteSeparateNeeds())
+}
 
 // noteSeparateNeeds lists the running guests to which a restart of their gateway would give I/O errors. It writes the
 // list to [separateFile], which all users may read. If there is no such guest, it removes the file.

@@ -94,6 +94,7 @@ func Watch(ctx context.Context, o WatchOptions) {
 	w.duties = append(o.duties(), gateways.round, reports.observe)
 	w.troubles = make([][]Trouble, len(w.duties))
 	go reports.run(ctx, o.Sites)
+	go noteDomains(ctx, o.Log)
 
 	var failure lastFailure
 	for {

@@ -28,13 +28,17 @@ type handshake struct {
 	out          []byte // answers to the current option
 	discarded    uint64 // bytes of oversized options
 
+	scope   Scope // nil: the client may use everything
+	refused bool  // the scope has refused an export
+
 	structured bool
 	meta       selection
 
 	// dev is the device that the client last queried. It stays open for a following GO, so that both report the same
 	// properties.
-	dev     Device
-	devName string
+	dev      Device
+	devName  string
+	readOnly bool // the client's scope allows no more on dev
 }
 
 // selection is the result of SET_META_CONTEXT. It applies only to the export that it names.

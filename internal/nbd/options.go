@@ -16,6 +16,10 @@ func (h *handshake) open(ctx context.Context, name string) (Device, error) {
 	if len(name) > wire.StringMax || !utf8.ValidString(name) {
 		return nil, fault.New(fault.NotFound, "no export can have this name")
 	}
+	readOnly, err := h.permit(name)
+	if err != nil {
+		return nil, err
+	}
 	if name == "" {
 		names, err := h.server.exports.List(ctx)
 		if err != nil {
@@ -27,6 +31,7 @@ func (h *handshake) open(ctx context.Context, name string) (Device, error) {
 		name = names[0]
 	}
 	if h.dev != nil && h.devName == name {
+		h.readOnly = readOnly
 		return h.dev, nil
 	}
 
@@ -39,6 +44,7 @@ func (h *handshake) open(ctx context.Context, name string) (Device, error) {
 		return nil, err
 	}
 	h.setDevice(ctx, dev, name)
+	h.readOnly = readOnly
 	return dev, nil
 }
 
@@ -85,6 +91,7 @@ func (h *handshake) enterTransmission(ctx context.Context, name string) *negotia
 // deviceInfo returns a device's Info with defaults filled in, and clamped to the limits of the protocol.
 func (h *handshake) deviceInfo(dev Device) Info {
 	info := dev.Info()
+	info.ReadOnly = info.ReadOnly || h.readOnly
 	limit := uint32(h.server.limits.PayloadMax)
 	if bits.OnesCount32(info.BlockMin) != 1 || info.BlockMin > 64<<10 { // not a power of two, or too large
 		info.BlockMin = 1
@@ -137,7 +144,7 @@ func (h *handshake) list(ctx context.Context, data []byte) {
 		h.refuse(wire.OptList, wire.RepErrInvalid, "LIST takes no data")
 		return
 	}
-	names, err := h.server.exports.List(ctx)
+	names, err := h.permitted(ctx)
 	if err != nil {
 		h.refuseFor(wire.OptList, err)
 		return
@@ -199,6 +206,10 @@ func (h *handshake) info(ctx context.Context, opt wire.Option, data []byte) *neg
 func (h *handshake) private(ctx context.Context, data []byte) *negotiated {
 	if h.server.private == nil {
 		h.refuse(wire.OptPrivate, wire.RepErrUnsup, "the option is not supported")
+		return nil
+	}
+	if h.scope != nil { // a request can name any image
+		h.refuse(wire.OptPrivate, wire.RepErrPolicy, "this client may be a guest's qemu, which can only open its own disks")
 		return nil
 	}
 	openCtx, cancel := h.openContext(ctx)

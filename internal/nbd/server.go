@@ -44,6 +44,9 @@ type Config struct {
 	Memory *memory.Guard
 	// Private answers [wire.OptPrivate], and may be nil. If it returns a device, the connection enters transmission.
 	Private func(ctx context.Context, request []byte) (reply []byte, _ Device)
+	// Confine returns the scope of a new connection's client, or nil if the client may use everything. It may block until
+	// ctx ends, and may be nil. A client with a scope cannot use Private.
+	Confine func(ctx context.Context, conn net.Conn) Scope
 }
 
 // Server serves exports to NBD clients.
@@ -55,6 +58,7 @@ type Server struct {
 	admits   func(net.Conn) error
 	hangsUp  bool
 	private  func(context.Context, []byte) ([]byte, Device)
+	confine  func(context.Context, net.Conn) Scope
 	metrics  *metrics
 	buffers  buffers
 	requests sync.Pool
@@ -77,6 +81,7 @@ func New(c Config) *Server {
 		hangsUp:      c.HangsUp,
 		refusals:     semaphore.NewWeighted(refusalsMax),
 		private:      c.Private,
+		confine:      c.Confine,
 		metrics:      newMetrics(c.Registerer),
 		admission:    admission{sessionsMax: l.Connections, handshakesMax: l.Handshakes},
 		budget:       semaphore.NewWeighted(int64(l.BytesTotal)),
@@ -208,6 +213,9 @@ func (s *Server) negotiate(ctx, handshakeCtx context.Context, c *clientConn) (*n
 	defer stop()
 
 	h := &handshake{server: s, conn: conn, startSession: func() error { return s.admission.startSession(c) }}
+	if s.confine != nil {
+		h.scope = s.confine(handshakeCtx, conn)
+	}
 	result, err := h.run(handshakeCtx)
 	if err != nil {
 		return nil, err

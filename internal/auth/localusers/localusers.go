@@ -23,6 +23,8 @@ import (
 type Rule struct {
 	Groups []user.Group // whose members are admitted too
 	All    bool         // every client is admitted, known or not
+	// Except may refuse a client whose user is admitted. It may be nil.
+	Except func(net.Conn) error
 }
 
 // LookupGroup finds a group by its name or number.
@@ -103,6 +105,8 @@ func (r Rule) Check(conn net.Conn) error {
 	case !r.Admits(peer.User):
 		return fault.New(fault.Denied, "%s is not admitted at %s, which admits only %s: "+
 			"to admit this user, start the server with --allow-group GROUP, and make the user a member", describe(peer.User), conn.LocalAddr(), r)
+	case r.Except != nil:
+		return r.Except(conn)
 	}
 	return nil
 }

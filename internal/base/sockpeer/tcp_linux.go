@@ -27,6 +27,8 @@ var (
 type Socket struct {
 	User  uint32 // its creator
 	Inode uint64 // as in the links of /proc/PID/fd; zero once no process has it open
+	// Cgroup is the id of its creator's control group of version 2, or zero if the kernel does not tell.
+	Cgroup uint64
 
 	local, remote netip.AddrPort
 	state         uint8
@@ -157,10 +159,23 @@ func query(local, remote netip.AddrPort) (Socket, error) {
 		}
 		// If there is no such connection, the kernel answers with a listener at the local address.
 		if s := reply.socket(); s.local == local && s.remote == remote {
+			s.Cgroup = cgroupIn(answer.Data[binary.Size(reply):])
 			return s, nil
 		}
 	}
 	return Socket{}, ErrElsewhere
+}
+
+// cgroupIn returns the id of the control group among the attributes of a [diagReply]. Linux has sent it since 5.8.
+func cgroupIn(attributes []byte) uint64 {
+	const cgroupID = 21 // INET_DIAG_CGROUP_ID
+	decoder, err := netlink.NewAttributeDecoder(attributes)
+	for err == nil && decoder.Next() {
+		if decoder.Type() == cgroupID {
+			return decoder.Uint64()
+		}
+	}
+	return 0
 }
 
 func (r diagReply) socket() Socket {

@@ -46,7 +46,9 @@ func TestUserOfAConnection(t *testing.T) {
 			if err != nil || int(listed.User) != want || !listed.open() {
 				t.Errorf("the list of sockets has %+v: %v", listed, err)
 			}
-			if queried, err := query(from, to); kernelAnswers(to, from) && queried != listed {
+			queried, err := query(from, to)
+			listed.Cgroup = queried.Cgroup // the list lacks it
+			if kernelAnswers(to, from) && queried != listed {
 				t.Errorf("the kernel answers %+v, and lists %+v: %v", queried, listed, err)
 			}
 		}

@@ -117,6 +117,11 @@ func (m *mover) startCopy(ctx context.Context, by *hypervisor.Domain, target str
 	if err := m.saveDurably(ctx, i); err != nil {
 		return err
 	}
+	if image, isImage := i.image(); isImage { // no definition has it yet
+		if err := m.Host.Grant(ctx, by.UUID(), image, false); err != nil {
+			return err
+		}
+	}
 	if by != m.domain { // a helper copies
 		// The guest must stay off from here on. libvirt's hook refuses its start while the helper exists, but only if
 		// the domain is labelled as protected, so announce gives a new guest its label now.

@@ -4,6 +4,7 @@ import (
 	"encoding/xml"
 	"fmt"
 
+	"tidemark/events"
 	"tidemark/internal/guest/hypervisor"
 )
 
@@ -90,4 +91,10 @@ func (i *intent) outcome(v view, qemuHasLeft bool) outcome {
 		return doubtful
 	}
 	return abandoned
+}
+
+// image returns the copy, unless that is a file.
+func (i *intent) image() (_ events.ImageName, isImage bool) {
+	image, err := events.ParseImage(i.Copy) // it refuses an absolute path
+	return image, err == nil
 }

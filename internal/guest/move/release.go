@@ -78,6 +78,9 @@ func (r *releaser) release(ctx context.Context) error {
 	if err := r.moveAll(ctx, v, targets, r); err != nil {
 		return err
 	}
+	if err := r.revokeImages(ctx); err != nil {
+		return err
+	}
 	if err := guest.Enter(ctx, r.Site, r.Host, r.Domain, r.dir.name, record.Released); err != nil {
 		return err
 	}
@@ -86,6 +89,15 @@ func (r *releaser) release(ctx context.Context) error {
 	}
 	// Enter has removed the domain's label. forget saves the definition once more, which makes that removal durable.
 	return r.forget(ctx)
+}
+
+// revokeImages ends the grants that the domain has from a protection during this run of its qemu.
+func (r *releaser) revokeImages(ctx context.Context) error {
+	images, err := r.dir.images(ctx)
+	for _, image := range images {
+		err = errors.Join(err, r.Host.Revoke(ctx, r.domain.UUID(), events.ImageName{DirectoryName: r.dir.name, Image: image.Image}))
+	}
+	return err
 }
 
 // driverDiffers reports whether a disk gets another cache mode or error policy at the next start.

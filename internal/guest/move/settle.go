@@ -133,8 +133,12 @@ func (m *mover) unblock(ctx context.Context, i *intent) error {
 
 // discard removes a copy that the guest has never used.
 func (m *mover) discard(ctx context.Context, i *intent) error {
-	if path.IsAbs(i.Copy) {
+	image, isImage := i.image()
+	if !isImage {
 		return m.discardFile(ctx, i)
+	}
+	if err := m.Host.Revoke(ctx, m.domain.UUID(), image); err != nil { // the name may go to another guest's disk
+		return err
 	}
 	m.unmap(ctx, location(i.disk.Source))
 	return m.discardImage(ctx, i)

@@ -33,7 +33,7 @@ const hookInputBytesMax = 4 << 20
 func newGuest(c *cli) *cobra.Command {
 	return group("guest", "Protect libvirt guests, and start them at any host",
 		newGuestProtect(c), newGuestReload(c), newGuestRelease(c), newGuestRetire(c), newGuestStart(c),
-		newGuestSync(c), newGuestList(c), newGuestWatch(c), newGuestHook(c),
+		newGuestGrant(c), newGuestSync(c), newGuestList(c), newGuestWatch(c), newGuestHook(c),
 		newGuestPrepareGateway(c), newGuestAwaitResumes(c),
 	)
 }
@@ -41,8 +41,12 @@ func newGuest(c *cli) *cobra.Command {
 // guestFlags name a hypervisor.
 type guestFlags struct{ connect, gateway string }
 
-func (f *guestFlags) register(cmd *cobra.Command) {
+func (f *guestFlags) registerConnect(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.connect, "connect", "", "libvirt's `URI` (env LIBVIRT_DEFAULT_URI; default: "+hypervisor.DefaultURI+")")
+}
+
+func (f *guestFlags) register(cmd *cobra.Command) {
+	f.registerConnect(cmd)
 	cmd.Flags().StringVar(&f.gateway, "gateway", "", "the gateway's NBD `socket` at that host (default: the guest's, or "+device.GatewayDefault+")")
 }
 
@@ -368,7 +372,8 @@ func newGuestHook(c *cli) *cobra.Command {
 		Use: "hook DOMAIN OPERATION STEP REASON", Short: "Answer a call of libvirt's hook for qemu", Args: takes(4, 4),
 		Long: `libvirt runs this through ` + guest.HookFile + `, with the
 domain's XML as input. It refuses to start a protected guest that another host
-may run, and installs and stores UEFI variables and TPM state. It needs no key.`,
+may run, and installs and stores UEFI variables and TPM state. It also notes each
+domain's disks for the gateway. It needs no key.`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
 			input, err := io.ReadAll(io.LimitReader(c.In, hookInputBytesMax))
 			if err != nil {

@@ -21,7 +21,8 @@ func newGuestWatch(c *cli) *cobra.Command {
 		Use: "watch", Short: "Resume and start this host's guests, and report on them", Args: takes(0, 0),
 		Long: `tidemark-guest-watch.service runs this as root at each hypervisor. It resumes
 guests that an outage has paused, repeats starts that came too early, and tells
-the sites what needs attention. It runs until it is stopped.
+the sites what needs attention. It also notes each domain's disks for the
+gateway. It runs until it is stopped.
 
 It reports to the gateway's sites, with the gateway's keys. So it reads the same
 variables, such as TIDEMARK_GATEWAY_CONTEXT. --context or --nats-url names one
@@ -38,10 +39,11 @@ site instead.`,
 
 func newGuestPrepareGateway(c *cli) *cobra.Command {
 	return &cobra.Command{
-		Use: "prepare-gateway", Short: "Note which running guests need the gateway in its own process", Args: takes(0, 0),
-		Long: `tidemark-gateway.service runs this as root before each start. A gateway with
---in-site then stays out of its site's process if a restart would give one of
-its guests I/O errors. The gateway's own user may not see the guests.`,
+		Use: "prepare-gateway", Short: "Note what the gateway must know about the running domains", Args: takes(0, 0),
+		Long: `tidemark-gateway.service runs this as root before each start. The gateway's own
+user may not see the domains. From the note it learns which disks each qemu may
+open. With --in-site, it stays out of its site's process if a restart would give
+one of its guests I/O errors.`,
 		RunE: c.action(func(context.Context, []string) error { return guest.PrepareGateway() }),
 	}
 }

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"net"
@@ -10,6 +11,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/internal/auth/localusers"
+	"tidemark/internal/guest/confine"
+	"tidemark/internal/nbd"
 )
 
 // admissionFlags say which users may use the TCP listeners that ask for no key and no client certificate.
@@ -65,4 +68,23 @@ func (p *process) admitsQemu() bool {
 	keyless := cfg.NATSURL == "" && !cfg.requiresAuth()
 	secretless := cfg.cluster.listen != "" && cfg.cluster.secret == ""
 	return cfg.admission.nbdAdmitsQemu(cfg.nbdTLS, p.nbd) || ((keyless || secretless) && cfg.admission.rule.AdmitsQemu())
+}
+
+// nbdScope returns the function that limits a guest's qemu to its own disks. A TCP listener that admits every client has no
+// such limit.
+func (a *admissionFlags) nbdScope(tls tlsFlags) func(context.Context, net.Conn) nbd.Scope {
+	host, admitsAll := new(confine.Host), a.nbdRule(tls).All
+	return func(ctx context.Context, conn net.Conn) nbd.Scope {
+		if admitsAll && conn.LocalAddr().Network() == "tcp" {
+			return nil
+		}
+		return host.Scope(ctx, conn)
+	}
+}
+
+// natsRule returns which clients NATS serves without a key. They get every disk, so a guest's qemu is none of them.
+func (a *admissionFlags) natsRule() localusers.Rule {
+	rule := a.rule
+	rule.Except = new(confine.Host).Refuse
+	return rule
 }

@@ -219,6 +219,7 @@ func (cfg *Gateway) serve(ctx context.Context, timeouts program.Timeouts, log *s
 		Exports: client.Exports(), Log: log.With("part", "nbd"), Registerer: metrics,
 		TLS: cfg.nbdCertificate.Config(), HangsUp: true, Memory: guard,
 		Admit:   cfg.admission.nbdGuard(cfg.nbdTLS, log),
+		Confine: cfg.admission.nbdScope(cfg.nbdTLS),
 		Private: cfg.serveHelpers(client, log),
 		Limits:  nbd.Limits{DrainTimeout: timeouts.NBDDrain, HandshakeTimeout: timeouts.GatewayOpen, Handshakes: gatewayHandshakesMax},
 	})

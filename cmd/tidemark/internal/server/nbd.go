@@ -56,7 +56,7 @@ func (p *process) serveNBD(ctx context.Context) error {
 	server := nbd.New(nbd.Config{
 		Exports: startingExports{started: started, exports: exports},
 		Log:     p.log.With("part", "nbd"), Registerer: p.metrics, TLS: p.nbdTLS.Config(), Memory: p.cfg.memory,
-		Admit: p.cfg.admission.nbdGuard(p.cfg.nbdTLS, p.log),
+		Admit: p.cfg.admission.nbdGuard(p.cfg.nbdTLS, p.log), Confine: p.cfg.admission.nbdScope(p.cfg.nbdTLS),
 		Limits: nbd.Limits{
 			HandshakeTimeout: p.cfg.Timeouts.NBDHandshake, DrainTimeout: p.cfg.Timeouts.NBDDrain, Connections: p.cfg.nbdConnections,
 		},

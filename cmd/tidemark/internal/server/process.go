@@ -52,7 +52,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) (err 
 	if cluster := cfg.natsCluster(); cluster != nil {
 		standIn, err := natsd.StandIn(ctx, natsd.Config{
 			Name: cfg.node, Dir: site.Node{Data: cfg.data}.NATSDir(), Cluster: cluster, Log: log.With("part", "nats"),
-			LocalUsers: cfg.admission.rule,
+			LocalUsers: cfg.admission.natsRule(),
 		})
 		if errors.Is(err, context.Canceled) {
 			return nil // stopped during startup
@@ -232,7 +232,7 @@ func (p *process) startNATS(ctx context.Context) error {
 
 		Cluster: p.natsCluster(), Advertise: p.cfg.gossipAddress(), Outbound: p.cfg.memory.Budget().Outbound,
 
-		LocalUsers:   p.cfg.admission.rule,
+		LocalUsers:   p.cfg.admission.natsRule(),
 		UsersPending: true, // syncUsers supplies the users later
 	}, p.cfg.data)
 	if err != nil {
