@@ -4,6 +4,7 @@
 //
 //   - cli defines the commands and prints their results, with one file for each noun.
 //   - server runs one process of a site, or a gateway.
+//   - restartcheck predicts which clients this host's units would refuse after a restart.
 //   - demo, bench and compare start sites, to show and to measure them.
 //   - kvmsetup is tidemark-kvm-setup, which sets up two KVM hosts.
 //

@@ -73,7 +73,7 @@ func (r Rule) AdmitsQemu() bool {
 func (r Rule) String() string {
 	admitted := []string{"root"}
 	if own := os.Geteuid(); own != 0 {
-		admitted = append(admitted, describe(uint32(own)))
+		admitted = append(admitted, Describe(uint32(own)))
 	}
 	for _, g := range r.Groups {
 		admitted = append(admitted, "group "+g.Name)
@@ -81,7 +81,8 @@ func (r Rule) String() string {
 	return strings.Join(admitted, ", ")
 }
 
-func describe(id uint32) string {
+// Describe names a user for a message.
+func Describe(id uint32) string {
 	number := strconv.FormatUint(uint64(id), 10)
 	if account, err := user.LookupId(number); err == nil {
 		return fmt.Sprintf("user %s (uid %s)", account.Username, number)
@@ -104,7 +105,7 @@ func (r Rule) Check(conn net.Conn) error {
 			"other hosts need keys (--listen) or, for NBD, client certificates (--nbd-tls-client-ca)", conn.LocalAddr(), r, err)
 	case !r.Admits(peer.User):
 		return fault.New(fault.Denied, "%s is not admitted at %s, which admits only %s: "+
-			"to admit this user, start the server with --allow-group GROUP, and make the user a member", describe(peer.User), conn.LocalAddr(), r)
+			"to admit this user, start the server with --allow-group GROUP, and make the user a member", Describe(peer.User), conn.LocalAddr(), r)
 	case r.Except != nil:
 		return r.Except(conn)
 	}

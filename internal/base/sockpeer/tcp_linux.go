@@ -192,20 +192,35 @@ func (r diagReply) socket() Socket {
 
 // search is like [query], but reads the list of all sockets, which every kernel has.
 func search(local, remote netip.AddrPort) (Socket, error) {
-	self, err := procfs.NewFS("/proc/self")
+	all, err := list("/proc/self")
 	if err != nil {
 		return Socket{}, err
 	}
-	for _, list := range []func() (procfs.NetTCP, error){self.NetTCP, self.NetTCP6} { //nolint:staticcheck // netlink has failed
-		all, err := list()
-		if err != nil && !errors.Is(err, os.ErrNotExist) { // a kernel may lack IPv6
-			return Socket{}, fmt.Errorf("list the sockets: %w", err)
-		}
-		for _, l := range all {
-			if addressAt(l.LocalAddr, uint16(l.LocalPort)) == local && addressAt(l.RemAddr, uint16(l.RemPort)) == remote {
-				return Socket{User: uint32(l.UID), Inode: l.Inode, state: uint8(l.St), local: local, remote: remote}, nil
-			}
+	for _, s := range all {
+		if s.local == local && s.remote == remote {
+			return s, nil
 		}
 	}
 	return Socket{}, ErrElsewhere
+}
+
+// list returns the TCP sockets in the network namespace of the process that has this folder in /proc.
+func list(process string) (all []Socket, _ error) {
+	folder, err := procfs.NewFS(process)
+	if err != nil {
+		return nil, err
+	}
+	for _, read := range []func() (procfs.NetTCP, error){folder.NetTCP, folder.NetTCP6} { //nolint:staticcheck // netlink may be missing
+		lines, err := read()
+		if err != nil && !errors.Is(err, os.ErrNotExist) { // a kernel may lack IPv6
+			return nil, fmt.Errorf("list the sockets: %w", err)
+		}
+		for _, l := range lines {
+			all = append(all, Socket{
+				User: uint32(l.UID), Inode: l.Inode, state: uint8(l.St),
+				local: addressAt(l.LocalAddr, uint16(l.LocalPort)), remote: addressAt(l.RemAddr, uint16(l.RemPort)),
+			})
+		}
+	}
+	return all, nil
 }

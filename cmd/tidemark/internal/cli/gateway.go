@@ -104,7 +104,7 @@ func (s *gatewaySettings) load(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
-	variable := func(key string) (name, value string) { return gatewayVariable(key), envOr(gatewayVariable(key), "") }
+	variable := func(key string) (name, value string) { return gatewayVariable(key), s.variable(gatewayVariable(key)) }
 	if err := s.apply(cmd, file, variable); err != nil {
 		return err
 	}

@@ -132,7 +132,7 @@ func (s *settings) variableFor(key string, file configfile.File) string {
 	if key == "site" && s.file == "" {
 		return ""
 	}
-	return envOr(config.Variable(key), "")
+	return s.variable(config.Variable(key))
 }
 
 // resolve loads and validates the configuration. Its errors name where the wrong value was set.
@@ -166,7 +166,7 @@ func (s *settings) check(c *cli) (err error) {
 }
 
 func newConfig(c *cli) *cobra.Command {
-	cmd := group("config", "Check and show the configuration of serve or gateway", newConfigCheck(c), newConfigShow(c))
+	cmd := group("config", "Check and show the configuration of serve or gateway", newConfigCheck(c), newConfigShow(c), newConfigRefusals(c))
 	cmd.Long = `A configuration file is YAML (.yaml, .yml) or TOML (.toml), of at most 64 KiB. Its keys
 are the flags of serve, with - or _ between words. A flag that can be repeated takes a
 list. Relative paths start at the file's folder.

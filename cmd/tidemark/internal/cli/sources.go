@@ -3,11 +3,14 @@ package cli
 import (
 	"fmt"
 	"log/slog"
+	"path/filepath"
+	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/config"
+	"tidemark/cmd/tidemark/internal/restartcheck"
 	"tidemark/internal/base/configfile"
 	"tidemark/internal/base/fault"
 )
@@ -17,6 +20,15 @@ type sources struct {
 	file    string
 	flags   *pflag.FlagSet // the flags that a file can set
 	origins config.Origins
+	start   *restartcheck.Start // of the process whose settings these are; nil for this one
+}
+
+// variable returns the value of an environment variable, or "".
+func (s *sources) variable(name string) string {
+	if s.start == nil {
+		return envOr(name, "")
+	}
+	return strings.TrimSpace(s.start.Env[name])
 }
 
 // read reads the configuration file that is named by the command's argument, by --config, or by the environment
@@ -30,10 +42,13 @@ func (s *sources) read(cmd *cobra.Command, args []string, variable string, scrat
 	case len(args) > 0:
 		s.file = args[0]
 	case !named:
-		s.file = envOr(variable, "")
+		s.file = s.variable(variable)
 	}
 	if s.file == "" && len(args) == 0 {
 		return file, nil
+	}
+	if s.start != nil && !filepath.IsAbs(s.file) {
+		s.file = filepath.Join(s.start.Folder, s.file)
 	}
 	if file, err = configfile.Read(s.file); err == nil {
 		_, err = config.Apply(settable(scratch), nil, file)
