@@ -15,12 +15,13 @@ import (
 // confinedHost is a hypervisor whose gateway and qemu have users of their own, and whose gateway sees its processes.
 type confinedHost struct {
 	*libvirtHost
-	site *harness.Site
+	site   *harness.Site
+	socket string // at which wantAccess tries
 }
 
 func startConfinedHost(t *testing.T, name string, s *harness.Site) confinedHost {
 	t.Helper()
-	h := confinedHost{newLibvirtHost(t, name), s}
+	h := confinedHost{newLibvirtHost(t, name), s, device.GatewayDefault}
 	h.network = append(h.network, "env", "QEMU_USER=libvirt-qemu")
 	h.boot()
 	h.shell(fmt.Sprintf("install -d -o %d /var/gateway /run/tidemark-gateway", otheruser.ID))
@@ -28,15 +29,21 @@ func startConfinedHost(t *testing.T, name string, s *harness.Site) confinedHost 
 	return h
 }
 
-// startGateway does what the gateway's unit does. The gateway ends with the host.
+// startGateway does what the gateway's unit does.
 func (h confinedHost) startGateway() {
 	h.t.Helper()
 	h.shell("umask 077; tidemark guest prepare-gateway")
-	script := fmt.Sprintf("echo $$ >/run/gateway.pid; exec setpriv --reuid %d --regid %s --clear-groups env HOME=/var/gateway /usr/local/bin/tidemark gateway --data /var/gateway --nbd unix:%s --nats-url %s",
-		otheruser.ID, otheruser.Group, device.GatewayDefault, h.site.URL())
-	harness.StartProcess(h.t, h.name+"-gateway", h.path("gateway.log"), slices.Concat([]string{"nsenter"}, h.enter("sh", "-c", script))...).AwaitReady(h.t)
-	h.t.Cleanup(h.kill) // it must come first: a kill of nsenter would leave the gateway running
-	h.shell("chown libvirt-qemu " + device.GatewayDefault)
+	h.serve("gateway", fmt.Sprintf("setpriv --reuid %d --regid %s --clear-groups env HOME=/var/gateway /usr/local/bin/tidemark gateway --data /var/gateway --nbd unix:%s --nats-url %s",
+		otheruser.ID, otheruser.Group, device.GatewayDefault, h.site.URL()))
+}
+
+// serve runs a server of h.socket among the host's processes, and admits qemu to that socket.
+func (h confinedHost) serve(name, command string) {
+	h.t.Helper()
+	script := fmt.Sprintf("echo $$ >/run/%s.pid; exec %s", name, command)
+	harness.StartProcess(h.t, h.name+"-"+name, h.path(name+".log"), slices.Concat([]string{"nsenter"}, h.enter("sh", "-c", script))...).AwaitReady(h.t)
+	h.t.Cleanup(h.kill) // it must come first: a kill of nsenter would leave the server running
+	h.shell("chown libvirt-qemu " + h.socket)
 }
 
 // wantAccess has a domain's qemu open an export for writing and for reading, as one that its guest has taken over could.
@@ -46,7 +53,7 @@ func (h confinedHost) wantAccess(domain, export, want string) {
 	for _, access := range []string{"read", "write"} {
 		reply, err := h.tryVirsh("qemu-monitor-command", domain, fmt.Sprintf(
 			`{"execute":"blockdev-add","arguments":{"driver":"nbd","node-name":"try","read-only":%t,"server":{"type":"unix","path":%q},"export":%q}}`,
-			access == "read", device.GatewayDefault, export))
+			access == "read", h.socket, export))
 		if err != nil || harness.Contains(reply, `"error"`) {
 			h.check(harness.Unless(harness.Contains(reply, "Denied by server") || harness.Contains(reply, "Could not open image"), "%s: %v", reply, err))
 			break
@@ -65,7 +72,8 @@ func gatewayDisk(export, target, more string) string {
 func TestLibvirtQemuGetsOnlyItsOwnDisks(t *testing.T) {
 	t.Parallel()
 	needLibvirt(t)
-	east := harness.StartSite(t, "east", "--allow-group", otheruser.Group)
+	vault := harness.NewVault(t)
+	east := harness.StartSite(t, "east", vault.Flag(), "--allow-group", otheruser.Group)
 	h := startConfinedHost(t, "hv1", east)
 
 	// One guest is protected while it runs, and one while it is off. Two domains are not protected.
@@ -116,7 +124,9 @@ func TestLibvirtQemuGetsOnlyItsOwnDisks(t *testing.T) {
 	h.shell("virsh managedsave db; virsh start db")
 	db.wantEveryWrite()
 	other := startConfinedHost(t, "hv2", east)
-	h.virsh("migrate", "--live", "--persistent", "db", other.uri(), "--migrateuri", "unix://"+other.path("/var/lib/libvirt/qemu/migration.sock"))
+	meeting := harness.ShortDir(t) // both qemus reach it
+	h.shell("chown libvirt-qemu " + meeting)
+	h.virsh("migrate", "--live", "--persistent", "db", other.uri(), "--migrateuri", "unix://"+meeting+"/migration.sock")
 	db.libvirtHost = other.libvirtHost
 	db.wantEveryWrite()
 	other.wantAccess("db", "vms/web/vda", "none")
@@ -126,4 +136,12 @@ func TestLibvirtQemuGetsOnlyItsOwnDisks(t *testing.T) {
 	db.wantEveryWrite()
 	other.shell("tidemark guest prepare-gateway") // as the watcher would
 	other.wantAccess("db", "vms/db/vda", "none")
+
+	east.Must(harness.InVault("init")...)
+	east.BackUpToVault("vms/web")
+	other.socket = "/run/backups.sock"
+	other.serve("backups", fmt.Sprintf("/usr/local/bin/tidemark backup serve %s --scratch /var/scratch --nbd unix:%s", vault.File, other.socket))
+	other.must(east, "guest", "start", "vms/web", "--backup", "latest", "--gateway", other.socket)
+	other.qemuIO("web", 0, "read -P 1 0 4k")
+	other.wantAccess("db", "vms/web/vda@latest", "none")
 }

@@ -56,15 +56,24 @@ func (h *Host) domainAt(conn net.Conn) (d domain, found bool, err error) {
 	case *net.TCPConn:
 		d, found, err = h.domainOverTCP(conn)
 	case *net.UnixConn:
-		var c client
-		if c, err = clientAt(conn); err == nil {
-			d, found, err = h.current().domainOf(c)
-		}
+		d, found, err = h.domainOverUnix(conn)
 	}
 	if found && !d.noted() {
 		err = fault.New(fault.Denied, "root has not noted the disks of the domain %s: %w", d.Name, errUnnoted)
 	}
 	return d, found, err
+}
+
+func (h *Host) domainOverUnix(conn net.Conn) (_ domain, found bool, _ error) {
+	c, err := clientAt(conn)
+	if err != nil {
+		return domain{}, false, err
+	}
+	n, err := h.current()
+	if err != nil {
+		return domain{}, false, err
+	}
+	return n.domainOf(c)
 }
 
 // domainOverTCP finds a domain among the clients that a TCP listener admits by default: root and this process's user. The
@@ -78,12 +87,13 @@ func (h *Host) domainOverTCP(conn net.Conn) (_ domain, found bool, _ error) {
 	if socket.User != 0 && int(socket.User) != os.Geteuid() {
 		return domain{}, false, nil
 	}
-	for _, d := range h.current().Domains {
+	n, err := h.current()
+	for _, d := range n.Domains {
 		if p := d.Process; p.ID != 0 && p.User == socket.User && (p.hasCgroup(socket.Cgroup) || p.hasSocket(socket.Inode)) {
 			return d, true, nil
 		}
 	}
-	return domain{}, false, nil
+	return domain{}, false, err
 }
 
 // client is the other end of a unix socket.

@@ -316,6 +316,15 @@ func TestGrantEndsWithItsDomain(t *testing.T) {
 	h.expect(conn, "vms/shared/data", "refused")
 }
 
+func TestUnreadableNoteAdmitsNoClient(t *testing.T) {
+	h := newHypervisor(t)
+	_, conn := h.connect()
+	must(t, os.MkdirAll(h.path(noteFile), 0o755))
+	if scope := h.Scope(t.Context(), conn); !strings.Contains(access(scope, "vms/db/vda"), "are not known") {
+		t.Errorf("the client gets: %s", access(scope, "vms/db/vda"))
+	}
+}
+
 func TestNothingIsNotedBeforeLibvirtRuns(t *testing.T) {
 	h := &Host{Root: t.TempDir()}
 	must(t, h.Note())

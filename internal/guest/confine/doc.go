@@ -12,6 +12,5 @@
 // These files are in [Folder]:
 //
 //	domains            JSON: the note
-//	domains.lock       held by the note's writer
 //	UUID.grant.DIGEST  empty: the domain may open one more image, until it stops
 package confine

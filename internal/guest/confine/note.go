@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 )
 
@@ -46,23 +47,34 @@ func (h *Host) path(elements ...string) string {
 	return filepath.Join(append([]string{h.Root}, elements...)...)
 }
 
-// stored returns the note in the file, and its text. The note is empty if the file cannot be read.
-func (h *Host) stored() (note, []byte) {
+// ignoreAbsence drops the errors that say that this process has no such file. Any other, such as a lack of descriptors,
+// must not pass for a host without domains.
+func ignoreAbsence(err error) error {
+	if errors.Is(err, fs.ErrPermission) {
+		return nil
+	}
+	return vfs.IgnoreMissing(err)
+}
+
+// stored returns the note in the file, and its text.
+func (h *Host) stored() (note, []byte, error) {
 	n := note{Domains: map[string]domain{}}
-	text, _ := os.ReadFile(h.path(noteFile))
-	_ = json.Unmarshal(text, &n)
-	return n, text
+	text, err := os.ReadFile(h.path(noteFile))
+	_ = json.Unmarshal(text, &n) // there is no text while no domain runs
+	return n, text, ignoreAbsence(err)
 }
 
 // current returns what this process can learn about the host's domains now.
-func (h *Host) current() note {
-	n, _ := h.stored()
-	h.refresh(&n)
-	return n
+func (h *Host) current() (note, error) {
+	n, _, err := h.stored()
+	if err = errors.Join(err, h.refresh(&n)); err != nil {
+		return n, fault.New(fault.NotReady, "the host's domains are not known: %w", err)
+	}
+	return n, nil
 }
 
 // refresh drops the domains whose qemu has ended, and adds what libvirt's files show to this process.
-func (h *Host) refresh(n *note) {
+func (h *Host) refresh(n *note) error {
 	maps.DeleteFunc(n.Domains, func(_ string, d domain) bool {
 		if d.Process.ID == 0 {
 			return false
@@ -74,7 +86,7 @@ func (h *Host) refresh(n *note) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	parsed := map[string]domain{}
-	entries, _ := os.ReadDir(h.path(statusFolder)) // it is missing without libvirt
+	entries, listErr := os.ReadDir(h.path(statusFolder))
 	for _, entry := range entries {
 		name, isStatus := strings.CutSuffix(entry.Name(), ".xml")
 		if !isStatus {
@@ -86,7 +98,7 @@ func (h *Host) refresh(n *note) {
 		case err == nil:
 			parsed[name] = status
 			d = status
-		case errors.Is(err, fs.ErrPermission) && d.Process.ID == 0:
+		case !errors.Is(err, fs.ErrNotExist) && d.Process.ID == 0:
 			d.Name = name
 			d.Process.ID = h.readPidFile(name)
 			d.fromPidFile = true
@@ -109,6 +121,7 @@ func (h *Host) refresh(n *note) {
 		}
 	}
 	h.parsed = parsed
+	return ignoreAbsence(listErr)
 }
 
 // readStatus returns the domain in a status file. It parses the file only if neither noted nor the last call has its content.
@@ -179,7 +192,7 @@ func (h *Host) update(change func(note)) error {
 	if err := errors.Join(os.MkdirAll(h.path(Folder), 0o711), os.Chmod(h.path(Folder), 0o711)); err != nil {
 		return err
 	}
-	lock, err := os.OpenFile(h.path(noteFile+".lock"), os.O_CREATE|os.O_WRONLY, 0o600)
+	lock, err := os.Open(h.path(Folder)) // no other user may open it, and so hold the lock
 	if err != nil {
 		return err
 	}
@@ -188,22 +201,32 @@ func (h *Host) update(change func(note)) error {
 		return err
 	}
 
-	n, old := h.stored()
+	n, old, err := h.stored()
 	before := maps.Clone(n.Domains)
-	h.refresh(&n)
+	if err := errors.Join(err, h.refresh(&n)); err != nil {
+		return err
+	}
 	change(n)
 	for name, d := range before {
 		if n.Domains[name].UUID != d.UUID {
 			err = errors.Join(err, h.dropGrants(d.UUID))
 		}
 	}
+	return errors.Join(err, h.store(n, old))
+}
+
+// store writes the note, unless the file has its text already, which is old. An empty note has no file.
+func (h *Host) store(n note, old []byte) error {
+	if len(n.Domains) == 0 && len(n.Users) == 0 {
+		return vfs.IgnoreMissing(os.Remove(h.path(noteFile)))
+	}
 	text, _ := json.Marshal(n) // plain data always encode
 	if bytes.Equal(text, old) {
-		return err
+		return nil
 	}
 	next := h.path(noteFile + ".next")
 	if err := errors.Join(os.WriteFile(next, text, 0o644), os.Chmod(next, 0o644)); err != nil {
 		return err
 	}
-	return errors.Join(err, os.Rename(next, h.path(noteFile)))
+	return os.Rename(next, h.path(noteFile))
 }

@@ -11,6 +11,8 @@ import (
 	"syscall"
 
 	"github.com/prometheus/procfs"
+
+	"tidemark/internal/base/vfs"
 )
 
 // process is what the kernel tells every user about a process. Of a hidden one, only the ID is known.
@@ -41,7 +43,10 @@ func inspect(id int) (_ process, runs bool) {
 		status, err = p.NewStatus()
 	}
 	if err == nil {
-		cgroups, _ = p.Cgroups() // a kernel may have none
+		cgroups, err = p.Cgroups()
+		err = vfs.IgnoreMissing(err) // a kernel may have none
+	}
+	if err == nil {
 		stat, err = p.Stat()
 	}
 	if err != nil {
