@@ -158,7 +158,7 @@ func (c *command) serve(ctx context.Context, service func(*volume.Site, driver.F
 	}
 
 	site, err := bus.Connect(bus.Config{
-		Name: c.flags.Name(), URL: c.url, Creds: *creds, CA: *ca, Log: c.log,
+		Name: c.flags.Name(), URL: c.url, Creds: *creds, CA: *ca, Pin: new(bus.Pin), Log: c.log,
 		// A node of the site that is starting refuses invited keys for a moment.
 		Options: []nats.Option{nats.RetryOnFailedConnect(true), nats.IgnoreAuthErrorAbort(), detour.Allow(api.ProbeQuorum)},
 	})

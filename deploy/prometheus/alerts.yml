@@ -187,12 +187,12 @@ groups:
           description: "Stop the guests, run `tidemark client clear` for each image, and check their file systems when they start."
           runbook: docs/operate/monitoring.md#alerts
       - alert: GatewayRefused
-        expr: tidemark_gateway_site_state{state=~"key_refused|certificate_refused"} == 1
+        expr: tidemark_gateway_site_state{state=~"key_refused|certificate_refused|other_site"} == 1
         for: 1m
         labels: { severity: critical, condition: gateway_refused }
         annotations:
           summary: "the gateway at {{ $labels.instance }} cannot use the site at {{ $labels.url }}: {{ $labels.state }}"
-          description: "Give the gateway a key that this site admits, and the site's certificate authority."
+          description: "Give the gateway a key that this site admits, and the site's certificate authority. If another site answers, the gateway's log says what to do."
           runbook: docs/operate/monitoring.md#alerts
       - alert: GatewayCutOff
         expr: tidemark_gateway_site_state{state="unreachable"} == 1
@@ -226,8 +226,25 @@ groups:
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="site_restored"})
         labels: { severity: critical, condition: site_restored }
         annotations:
-          summary: "{{ $labels.subject }} at {{ $labels.site }}: the site's data has gone back in time, as after a restore from a backup, so revoked keys and removed peers may have access again"
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the site's data has gone back in time, as after a restore from a backup, and the revoked keys and removed peers in it are kept out"
           description: "Run `tidemark access compare`, and undo or accept what it lists."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: GuestbookDamaged
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guestbook_damaged"})
+        labels: { severity: critical, condition: guestbook_damaged }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a guestbook was damaged and is begun anew, so it does not know which keys and peers were revoked before"
+          description: "Check that host's disk. If you have just restored the site, check its keys and peers. Then run `tidemark access compare --accept`."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: GateDown
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="gate_down"})
+        for: 1m
+        labels: { severity: critical, condition: gate_down }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: no gate keeps the users of an external NATS server current, so it admits revoked keys and refuses new ones"
+          description: "Start `tidemark-gate.service` at that server's host. If it runs, read its log and the server's."
           runbook: docs/operate/monitoring.md#alerts
       - alert: StoreDamaged
         expr: |-

@@ -62,6 +62,25 @@ func TestConditionsOfAnExternalCluster(t *testing.T) {
 	o.remedy(condition.StreamUnsafe, "stream "+journal, byHand("change them back", func() { setReplicas(3) }))
 }
 
+func TestConditionOfADeadGate(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	i := harness.Install(t, "east")
+	i.Write("nats/users.txt", harness.RunCommand(t, nil, "access", "key", i.Seed("operator"), i.Seed("node"), i.Seed("gate")).Stdout)
+	i.RenderUsers()
+	i.StartNATS()
+	i.Gate = i.RunUnit("tidemark-gate.service")
+	i.Process = i.Serve("serve", "--nats-url", i.URL(), "--nats-monitor", "http://"+i.Monitor, "--creds", i.Seed("node"), "--nbd", "unix:"+i.Socket, "--http", i.HTTP)
+	i.AwaitReady(t)
+	createWritten(i.Site, "vms/a/disk")
+	i.Invite(t, "monitor")
+	i.AwaitNoAttention()
+	o := observe(t, i.Site)
+	i.Gate.Kill()
+	o.expect(condition.GateDown, "nats")
+	o.remedy(condition.GateDown, "nats", byHand("start tidemark-gate.service", func() { i.Gate = i.RunUnit("tidemark-gate.service") }))
+}
+
 // The journal service still asks for each sync, and the restarted process answers without one.
 func TestConditionOfAnEmbedderThatNoLongerSyncs(t *testing.T) {
 	t.Parallel()

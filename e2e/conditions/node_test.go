@@ -50,6 +50,21 @@ func TestConditionOfARestoredBackup(t *testing.T) {
 	o.remedy(condition.SiteRestored, s.Node(), looking("access compare", "", func() { s.Must("access", "compare", "--accept") }))
 }
 
+func TestConditionOfADamagedGuestbook(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	s := harness.StartSite(t, "east")
+	createWritten(s, "own/a/disk")
+	s.Terminate()
+	if err := os.WriteFile(s.Data()+".guests", []byte("{"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s.Start()
+	o := observe(t, s)
+	o.expect(condition.GuestbookDamaged, s.Node())
+	o.remedy(condition.GuestbookDamaged, s.Node(), looking("access compare", "", func() { s.Must("access", "compare", "--accept") }))
+}
+
 // A bit flips in the last message of a journal.
 func TestConditionsOfADamagedStore(t *testing.T) {
 	t.Parallel()

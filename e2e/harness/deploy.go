@@ -44,7 +44,7 @@ type Installation struct {
 	// the role in which the site is looked at.
 	Primaries, Replicas string
 	Server              *Process
-	gate                *Process // lets peers in
+	Gate                *Process // lets peers in
 	Parts               map[string]*Process
 	Settings            map[string]string // variables of the environment files that a test has changed
 }
@@ -311,7 +311,7 @@ func (i *Installation) StartAll() {
 // StartServices runs all but the NATS server.
 func (i *Installation) StartServices() {
 	i.T.Helper()
-	i.gate = i.RunUnit("tidemark-gate.service")
+	i.Gate = i.RunUnit("tidemark-gate.service")
 	for _, service := range Services {
 		i.Parts[service] = i.RunUnit("tidemark-" + service + ".service")
 	}
@@ -325,7 +325,7 @@ func (i *Installation) KillAll() {
 	for _, p := range i.Parts {
 		p.Kill()
 	}
-	i.gate.Kill()
+	i.Gate.Kill()
 	i.Server.Kill()
 }
 
@@ -337,8 +337,8 @@ func (i *Installation) StopAll() {
 			i.T.Errorf("%s/%s ended with exit code %d\n%s", i.Name, service, code, i.Parts[service].LastWords())
 		}
 	}
-	if code := i.gate.Stop(i.T); code != 0 {
-		i.T.Errorf("the gate of %s ended with exit code %d\n%s", i.Name, code, i.gate.LastWords())
+	if code := i.Gate.Stop(i.T); code != 0 {
+		i.T.Errorf("the gate of %s ended with exit code %d\n%s", i.Name, code, i.Gate.LastWords())
 	}
 	if code := i.Server.Stop(i.T); code != 0 {
 		i.T.Errorf("the NATS server of %s ended with exit code %d\n%s", i.Name, code, i.Server.LastWords())

@@ -17,6 +17,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"tidemark/events"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/invite"
 	"tidemark/internal/auth/keys"
@@ -24,6 +25,7 @@ import (
 	"tidemark/internal/base/textfile"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -162,11 +164,11 @@ func (c *Client) awaitToken(ctx context.Context, in Invitation) (failures []stri
 	if err != nil {
 		return nil, err
 	}
-	// A server logs each refused connection as an error. So before connecting, wait until the embedded servers report
+	// A server logs each refused connection as an error. So before connecting, wait until the servers report
 	// that they admit the key.
 	settle, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
 	defer cancel()
-	_ = c.awaitServers(settle, in.Key, true) // the connections below are the real test
+	_ = c.awaitServers(settle, in.Key, true, nil) // the connections below are the real test
 
 	results := make([]error, len(in.Token.URLs))
 	var attempts sync.WaitGroup
@@ -230,27 +232,64 @@ func awaitAdmission(ctx context.Context, address string, options []nats.Option) 
 	}
 }
 
-// awaitServers waits until every embedded NATS server that answers admits a public key. If admitted is false, it waits
-// until none of them admits the key.
-func (c *Client) awaitServers(ctx context.Context, key string, admitted bool) error {
+// awaitServers waits until every NATS server that answers admits a public key. If admitted is false, it waits until none
+// of them admits the key. external names the servers whose gates must answer.
+func (c *Client) awaitServers(ctx context.Context, key string, admitted bool, external []string) error {
 	var lagging error
 	for {
 		all, err := api.AccessAdmitted.Call(ctx, c.bus.Conn(), api.AdmittedRequest{Key: key})
 		if err != nil {
 			return cmp.Or(lagging, err)
 		}
-		i := slices.IndexFunc(all, func(a api.Admitted) bool { return a.Admitted != admitted })
-		if i < 0 {
-			return nil
-		}
-		lagging = fault.New(fault.Timeout, "node %s has not applied that yet", all[i].Node)
-		if !wait.Sleep(ctx, RetryDelay) {
+		if lagging = checkApplied(all, admitted, external); lagging == nil || !wait.Sleep(ctx, RetryDelay) {
 			return lagging
 		}
 	}
 }
 
-// Revoke revokes an invited key, and waits until the embedded NATS servers have closed its connections.
+// checkApplied returns an error unless the answers show that all servers admit a key, or that none does. external names
+// the servers whose gates must be among them.
+func checkApplied(all []api.Admitted, admitted bool, external []string) error {
+	for _, a := range all {
+		switch {
+		case a.Admitted == admitted && !a.Pending:
+		case a.Gate:
+			return fault.New(fault.Timeout, "the NATS server %s has not loaded the users that its gate has written: see the logs of both",
+				cmp.Or(a.Node, "of a gate"))
+		default:
+			return fault.New(fault.Timeout, "node %s has not applied that yet", a.Node)
+		}
+	}
+	for _, server := range external {
+		if !slices.ContainsFunc(all, func(a api.Admitted) bool { return a.Node == server }) {
+			return fault.New(fault.Timeout, "the gate of the NATS server %s does not answer: start it (`tidemark access users --follow`, of this release), and it locks the key out", server)
+		}
+	}
+	return nil
+}
+
+// externalServers returns the names of the site's NATS servers, if they are external and admit keys. Such a server
+// admits the keys in its file, also after a restart, so one that is down counts too.
+func (c *Client) externalServers(ctx context.Context) ([]string, error) {
+	nc := c.bus.Conn()
+	if nc.Opts.Nkey == "" || c.InEmbeddedCluster() {
+		return nil, nil
+	}
+	if err := api.LogInfo.Do(ctx, api.ToSite(nc), api.Nothing{}); !rpc.IsNoResponder(err) {
+		return nil, err
+	}
+	servers, err := c.bus.Servers(ctx, events.StreamPools)
+	if err != nil {
+		return nil, err
+	}
+	reports, err := api.AccessCompare.Call(ctx, nc, api.Nothing{})
+	for _, r := range reports {
+		servers = append(servers, r.NeedGates...)
+	}
+	return servers, err
+}
+
+// Revoke revokes an invited key, and waits until the NATS servers have locked it out.
 func (c *Client) Revoke(ctx context.Context, name string) error {
 	if err := grants.CheckKeyName(name); err != nil {
 		return err
@@ -263,8 +302,12 @@ func (c *Client) Revoke(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	if err := c.awaitServers(ctx, was.Key, false); err != nil {
-		return fmt.Errorf("the key %s is revoked, but may still be connected: %w", name, err)
+	external, err := c.externalServers(ctx)
+	if err == nil {
+		err = c.awaitServers(ctx, was.Key, false, external)
+	}
+	if err != nil {
+		return fmt.Errorf("the key %s is revoked, but may still have access: %w", name, err)
 	}
 	return nil
 }

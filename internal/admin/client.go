@@ -65,6 +65,8 @@ type Config struct {
 	Unselected string
 	// OnlyAt, if set, is the name or UUID that the site must have.
 	OnlyAt string
+	// Pin keeps all clients with this configuration at one site. If it is nil, each stays with the first that it reaches.
+	Pin *bus.Pin
 	// Err says why it is not known how to reach the site. A command that never connects does not notice it.
 	Err error
 }
@@ -84,7 +86,10 @@ type Client struct {
 }
 
 // New returns a client that is not connected yet. The caller must close it.
-func New(cfg Config) *Client { return &Client{cfg: cfg} }
+func New(cfg Config) *Client {
+	cfg.Pin = cmp.Or(cfg.Pin, new(bus.Pin))
+	return &Client{cfg: cfg}
+}
 
 // Borrow returns a client for another goroutine, which uses this one's connection and leaves it open.
 func (c *Client) Borrow() *Client { return &Client{cfg: c.cfg, bus: c.bus, borrowed: c.bus != nil} }
@@ -158,6 +163,8 @@ func connectError(address, creds string, err error) error {
 	switch {
 	case errors.As(err, new(*bus.RefusalError)):
 		return fault.New(fault.Denied, "NATS refuses the connection: %w", err)
+	case errors.Is(err, bus.ErrOtherSite), errors.Is(err, bus.ErrUnknownSite):
+		return err
 	case errors.Is(err, nats.ErrAuthorization), errors.Is(err, nats.ErrAuthExpired), errors.Is(err, nats.ErrNkeysNotSupported):
 		if creds != "" {
 			creds = " in " + creds
@@ -236,6 +243,9 @@ func ConnectRetry(ctx context.Context, cfg bus.Config, timeout time.Duration) (*
 			return b, nil
 		}
 		err = connectError(cfg.URL, cfg.Creds, err)
+		if errors.Is(err, bus.ErrOtherSite) {
+			return nil, err
+		}
 		switch fault.CodeOf(err) {
 		// A denial is retried a few times, because a server of release 0.2.0 refuses every user until it has loaded its
 		// site.

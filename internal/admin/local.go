@@ -22,7 +22,8 @@ import (
 // command addresses that site's loopback listener, and the user may read the folder.
 func (cfg Config) dial() (*bus.Bus, error) {
 	to := bus.Config{
-		Name: "tidemark command", URL: cfg.URL, Creds: cfg.Creds, CA: cfg.CA, Options: cfg.Options, Log: slog.New(slog.DiscardHandler),
+		Name: "tidemark command", URL: cfg.URL, Creds: cfg.Creds, CA: cfg.CA, Pin: cfg.Pin, Options: cfg.Options,
+		Log: slog.New(slog.DiscardHandler),
 	}
 	operator, operatorErr := cfg.localOperator()
 	if operatorErr == nil {
@@ -48,7 +49,7 @@ func (cfg Config) dial() (*bus.Bus, error) {
 	err = diagnose(to, err)
 	hadKey := cfg.Creds != "" || operatorErr == nil
 	switch {
-	case hadKey || fault.CodeOf(err) != fault.Denied || errors.As(err, new(*bus.RefusalError)):
+	case hadKey || fault.CodeOf(err) != fault.Denied || errors.As(err, new(*bus.RefusalError)) || errors.Is(err, bus.ErrOtherSite):
 		return nil, err
 	case errors.Is(operatorErr, localsite.ErrNone):
 		return nil, fault.New(fault.Denied, "%w; at the site's own host, give --creds DATA/operator.nk", err)
@@ -70,10 +71,10 @@ func (cfg Config) localOperator() ([]nats.Option, error) {
 // GatewaySite returns how a client of package gateway reaches the same site, with the same key.
 func (c *Client) GatewaySite() gateway.Site {
 	if operator, err := c.cfg.localOperator(); err == nil {
-		return gateway.Site{URL: c.cfg.URL, Options: operator}
+		return gateway.Site{URL: c.cfg.URL, Pin: c.cfg.Pin, Options: operator}
 	}
 	if c.cfg.Signer != nil {
-		return gateway.Site{URL: c.cfg.URL, CA: c.cfg.CA, Options: []nats.Option{c.cfg.Signer.Option}}
+		return gateway.Site{URL: c.cfg.URL, Pin: c.cfg.Pin, CA: c.cfg.CA, Options: []nats.Option{c.cfg.Signer.Option}}
 	}
-	return gateway.Site{URL: c.cfg.URL, Creds: c.cfg.Creds, CA: c.cfg.CA}
+	return gateway.Site{URL: c.cfg.URL, Pin: c.cfg.Pin, Creds: c.cfg.Creds, CA: c.cfg.CA}
 }

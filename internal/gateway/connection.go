@@ -42,6 +42,8 @@ type Site struct {
 	// Key and Trust replace those files, unless they are nil.
 	Key   *keys.Key
 	Trust *tls.Config
+	// Pin names the site. If it is nil, the client stays with the first site that it reaches.
+	Pin *bus.Pin
 	// Options are further options of the connection.
 	Options []nats.Option
 }
@@ -55,10 +57,13 @@ const (
 	Unreachable        SiteState = "unreachable"
 	KeyRefused         SiteState = "key_refused"         // by the site
 	CertificateRefused SiteState = "certificate_refused" // the site's, by the client
+	OtherSite          SiteState = "other_site"          // answers at the site's address
 )
 
-// Refused reports whether the site answers, but a key or a certificate prevents the connection.
-func (s SiteState) Refused() bool { return s == KeyRefused || s == CertificateRefused }
+// Refused reports whether a server answers, but a key, a certificate or the server's site prevents the connection.
+func (s SiteState) Refused() bool {
+	return s == KeyRefused || s == CertificateRefused || s == OtherSite
+}
 
 // SiteStatus describes the connection to a site.
 type SiteStatus struct {
@@ -78,6 +83,7 @@ func (c *Client) Sites() (all []SiteStatus) {
 // site is the NATS connection to one site.
 type site struct {
 	Site
+	pin     *bus.Pin // only maintain uses it
 	logger  *slog.Logger
 	changed *wait.Signal // notified when an attempt ends differently from the last
 	conn    atomic.Pointer[nats.Conn]
@@ -98,6 +104,7 @@ type site struct {
 // maintain also tries new connections, and the first that succeeds replaces the old connection.
 func (s *site) maintain(ctx context.Context, name string) {
 	defer func() { s.conn.Load().Close() }() // Close accepts nil
+	s.pin = cmp.Or(s.Pin, new(bus.Pin))
 	backoff := wait.Backoff{First: connectDelay, Max: 5 * connectDelay}
 	for ctx.Err() == nil {
 		lost := s.lost.Watch()
@@ -177,7 +184,7 @@ func (s *site) connect(name string) (*nats.Conn, error) {
 		options = append(options, keys.Trusting(s.Trust))
 	}
 	b, err := bus.Connect(bus.Config{
-		Name: "tidemark client " + name, URL: s.URL, Creds: s.Creds, CA: s.CA, Key: s.Key, Log: s.logger, Options: options,
+		Name: "tidemark client " + name, URL: s.URL, Creds: s.Creds, CA: s.CA, Key: s.Key, Pin: s.pin, Log: s.logger, Options: options,
 	})
 	if err != nil {
 		return nil, err
@@ -207,6 +214,8 @@ func stateAfter(err error) SiteState {
 	switch {
 	case err == nil:
 		return Connected
+	case errors.Is(err, bus.ErrOtherSite):
+		return OtherSite
 	case rejectsKey(err), errors.As(err, &file):
 		return KeyRefused
 	case errors.As(err, &untrusted), errors.Is(err, nats.ErrSecureConnWanted),
@@ -228,6 +237,8 @@ func (s *site) remedy(err error) string {
 		return "the site asks for no key: give none for it"
 	case errors.Is(err, nats.ErrSecureConnWanted):
 		return "the site has no TLS: turn it on there, or write nats:// in its URL"
+	case state == OtherSite:
+		return "start the right site at that address, or restart this process to use the other one"
 	case state == KeyRefused:
 		return "each site has its own keys: get one with `tidemark access invite gateway` at that site, and give it with --context or --creds"
 	case state == CertificateRefused:
@@ -264,6 +275,8 @@ func (s *site) record(err error, now time.Time) {
 	case KeyRefused:
 		log.Error("a site refuses the key: its directories cannot be served, also after a fail-over",
 			"creds", s.Creds, "error", err, "advice", s.remedy(err))
+	case OtherSite:
+		log.Error("another site has taken a site's address, and is not used", "error", err, "advice", s.remedy(err))
 	case CertificateRefused:
 		log.Error("a site's certificate is refused: its directories cannot be served, also after a fail-over",
 			"error", err, "advice", s.remedy(err))

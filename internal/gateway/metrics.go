@@ -73,7 +73,7 @@ func (m *collector) Collect(out chan<- prometheus.Metric) {
 		}
 	}
 	for url, current := range states {
-		for _, state := range []SiteState{Connected, Unreachable, KeyRefused, CertificateRefused} {
+		for _, state := range []SiteState{Connected, Unreachable, KeyRefused, CertificateRefused, OtherSite} {
 			value := 0.0
 			if state == current {
 				value = 1

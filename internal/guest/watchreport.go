@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -23,6 +24,7 @@ import (
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 const (
@@ -97,6 +99,7 @@ func (r *reporter) run(ctx context.Context, find func() ([]admin.Config, error))
 
 	var group sync.WaitGroup
 	for _, site := range sites {
+		site.Pin = cmp.Or(site.Pin, new(bus.Pin)) // each round has a new client
 		group.Go(func() {
 			var failure lastFailure
 			warn := func(err error) {

@@ -3,6 +3,7 @@ package volume
 import (
 	"context"
 	"errors"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -157,7 +158,7 @@ func (d directory) read(ctx context.Context, name api.ContentName, bytes uint64)
 		case rpc.IsNoResponder(err):
 			err = d.whyUnserved(ctx)
 		case attempt.Err() == nil: // the read has failed before its timeout, so its own error says why
-		case errors.Is(d.nc.LastError(), nats.ErrPermissionViolation): // a server does not answer a read that it denies
+		case deniesRead(d.nc.LastError()): // a server does not answer a read that it denies
 			err = fault.New(fault.Denied, "%w", d.nc.LastError())
 		default:
 			err = fault.New(fault.NotReady, "the host of %s does not answer: %w", d.name, err)
@@ -190,3 +191,8 @@ func (d directory) status(ctx context.Context) (api.Status, error) {
 
 // isOwnSchedule reports whether a schedule is the one that [Options] describe.
 func isOwnSchedule(s api.Schedule) bool { return s.Name == scheduleName && s.Tree == "" }
+
+// deniesRead reports whether the last error of a connection is the server's refusal of a read.
+func deniesRead(last error) bool {
+	return errors.Is(last, nats.ErrPermissionViolation) && strings.Contains(last.Error(), api.ContentRead.Name)
+}

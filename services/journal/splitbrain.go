@@ -162,7 +162,7 @@ func (w *splitBrainWatch) connect(peer events.PeerAdded) *nats.Conn {
 		nats.IgnoreAuthErrorAbort(),
 		nats.ErrorHandler(reportError),
 	)
-	conn, err := nats.Connect(peer.URL, options...)
+	conn, err := w.deps.Dialer.Pin(peer).Reach(peer.URL, options...)
 	if err != nil {
 		log.Debug("peer not watched", "error", err)
 		return nil

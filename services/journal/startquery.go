@@ -160,7 +160,7 @@ func (q *startQuery) ask(ctx context.Context, a *peerAnswer) error {
 			o.Dialer = dialer
 			return nil
 		}
-		return peers.Reach(a.peer.URL, append(options, withDialer)...)
+		return peers.Reach(q.deps.Dialer.Pin(a.peer), a.peer.URL, append(options, withDialer)...)
 	})
 	if err != nil {
 		return err

@@ -3,14 +3,17 @@ package policy_test
 import (
 	"context"
 	"errors"
+	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/daemon/restoreguard"
 	"tidemark/internal/daemon/usersync"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/tier"
@@ -52,7 +55,17 @@ func (s *peerSite) startWithNewKey() {
 // syncUsers keeps the users of the site's NATS current, as a gate does.
 func (s *peerSite) syncUsers() (stop func()) {
 	b := s.connect()
-	return s.run("users", func(ctx context.Context) error { return usersync.Run(ctx, b, s.server, s.node.Site.Name, nil, s.log) })
+	book := restoreguard.New(restoreguard.Config{
+		Bus: b, Log: s.log, File: filepath.Join(s.t.TempDir(), "guests"), Site: s.node.Site.UUID, Name: s.node.Site.Name,
+	})
+	return s.run("users", func(ctx context.Context) error {
+		group, ctx := errgroup.WithContext(ctx)
+		group.Go(func() error { return book.Run(ctx) })
+		group.Go(func() error {
+			return usersync.Run(ctx, usersync.Config{Bus: b, Log: s.log, Site: s.node.Site.Name, Guestbook: book}, s.server)
+		})
+		return group.Wait()
+	})
 }
 
 func (s *peerSite) uuid() string { return s.node.Site.UUID }

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/nats-io/nkeys"
+
+	"tidemark/internal/proto/api"
 )
 
 // Grant is what a user may do. Subjects may hold wildcards.
@@ -66,8 +68,9 @@ func Inbox(key string) string { return inboxes + "." + key }
 // there, so that it receives nothing else.
 func HelloInbox(key string) string { return Inbox(key) + ".greeting" }
 
-// User binds a grant to a public key, and adds that key's inbox.
+// User binds a grant to a public key, and adds that key's inbox and the question which site this is.
 func (g Grant) User(key string) User {
+	g.Publish = sortedSet(append(slices.Clone(g.Publish), api.SiteIdentity.Subject()))
 	g.Subscribe = sortedSet(append(slices.Clone(g.Subscribe), Inbox(key)+".>"))
 	return User{Grant: g, Key: key}
 }

@@ -109,6 +109,9 @@ func (v *Invited) users(site string) map[string]User {
 	for _, f := range v.admitted {
 		if g, known := Role(site, f.Role); known {
 			g.Name = f.Name + ", invited as " + f.Role
+			if f.Role == RoleOperator { // a restore may bring an invited key back, which must not vouch for itself
+				g.DenyPublish = append(g.DenyPublish, api.AccessAccept.Subject())
+			}
 			all[f.Key] = g.User(f.Key)
 		}
 	}

@@ -27,6 +27,7 @@ type PeerUsers struct {
 	pools       map[string]*poolUsers
 	directories map[events.DirectoryID]events.DirectoryName
 	invited     Invited
+	keptOut     []api.Principal
 }
 
 type poolUsers struct {
@@ -245,6 +246,7 @@ func (g *keyGrants) user(key string) User {
 	joined := Join(all[0].Name, all...)
 	if len(g.grants) == 0 {
 		joined.Name = "former " + joined.Name
+		joined.Publish = joined.User(key).Publish
 		joined.Subscribe = []string{HelloInbox(key) + ".>"}
 		return User{Grant: joined, Key: key}
 	}
@@ -257,6 +259,24 @@ func (g *keyGrants) user(key string) User {
 		u.Parts[anyPart] = Join(other.Name, append(slices.Clone(g.hellos), other)...)
 	}
 	return u
+}
+
+// KeepOut names the users that [PeerUsers.Users] leaves out, although the log admits them.
+func (u *PeerUsers) KeepOut(users []api.Principal) { u.keptOut = users }
+
+// keepsOutKey reports whether an invited key or a token is kept out. Neither has a key that anything else has.
+func (u *PeerUsers) keepsOutKey(key string) bool {
+	return slices.ContainsFunc(u.keptOut, func(p api.Principal) bool { return p.Kind != api.KindPeer && p.Key == key })
+}
+
+// keepsOutPeer reports whether a peer is kept out of its pool.
+func (u *PeerUsers) keepsOutPeer(peer events.PeerAdded) bool {
+	return slices.ContainsFunc(u.keptOut, func(p api.Principal) bool { return p.Pool == peer.Pool && p.ID == peer.Peer && p.Key == peer.Key })
+}
+
+// PrincipalOf returns a peer as [PeerUsers.List] does.
+func PrincipalOf(peer events.PeerAdded) api.Principal {
+	return api.Principal{Kind: api.KindPeer, Pool: peer.Pool, Name: peer.Site, ID: peer.Peer, Key: peer.Key}
 }
 
 // Users returns the NATS users that the site admits at the time now besides its built-in users, sorted by key. They are
@@ -285,6 +305,9 @@ func (u *PeerUsers) Users(now events.Instant) (users []User, next events.Instant
 	for name, p := range u.pools {
 		for _, peer := range p.peers {
 			if peer.Direction == events.ReceiveOnly { // this site follows the peer, which needs no access here
+				continue
+			}
+			if u.keepsOutPeer(peer) {
 				continue
 			}
 			for _, key := range loginKeys(peer) {
@@ -317,6 +340,7 @@ func (u *PeerUsers) Users(now events.Instant) (users []User, next events.Instant
 			all[key] = g.user(key)
 		}
 	}
+	maps.DeleteFunc(all, func(key string, _ User) bool { return u.keepsOutKey(key) })
 	return slices.SortedFunc(maps.Values(all), func(a, b User) int { return cmp.Compare(a.Key, b.Key) }), next
 }
 
@@ -331,7 +355,7 @@ func (u *PeerUsers) List(now events.Instant) []api.Principal {
 	for _, name := range slices.Sorted(maps.Keys(u.pools)) {
 		p := u.pools[name]
 		for _, id := range slices.Sorted(maps.Keys(p.peers)) {
-			all = append(all, api.Principal{Kind: api.KindPeer, Pool: name, Name: p.peers[id].Site, ID: id, Key: p.peers[id].Key})
+			all = append(all, PrincipalOf(p.peers[id]))
 		}
 		for _, id := range slices.Sorted(maps.Keys(p.tokens)) {
 			t := p.tokens[id]

@@ -167,7 +167,7 @@ func TestFormerPeers(t *testing.T) {
 	s.demand("just removed", said, "north", "sink")
 	s.demand("later", late, "sink")
 	users, _ := s.guests.Users(late)
-	if u := users[0]; !slices.Equal(u.Publish, []string{"tidemark.api.shared.vms.greet", "tidemark.api.shared.vms.leave"}) ||
+	if u := users[0]; !slices.Equal(u.Publish, []string{"tidemark.api.shared.vms.greet", "tidemark.api.shared.vms.leave", "tidemark.api.site.identity"}) ||
 		!slices.Equal(u.Subscribe, []string{grants.HelloInbox(u.Key) + ".>"}) || !strings.HasPrefix(u.Name, "former") {
 		t.Errorf("a former peer may more than greet: %+v", u)
 	}

@@ -55,7 +55,7 @@ func process() Grant {
 				inboxes + ".>",
 			},
 		),
-		Subscribe: append(elections(), api.Certificates.Subject()),
+		Subscribe: append(elections(), api.Certificates.Subject(), api.SiteIdentity.Subject()),
 	}
 }
 
@@ -150,9 +150,10 @@ func policy() Grant {
 				events.FenceSubject("*"),
 				jsAPI + "STREAM.PURGE." + events.StreamPositions, (&events.PositionsSwept{}).Subject(),
 				api.Connections, // to find the processes of earlier releases
+				api.AccessKeptOut.Subject(),
 			},
 		),
-		Subscribe: append(api.PolicySubjects(), rpc.PaceSubjects),
+		Subscribe: append(api.PolicySubjects(), rpc.PaceSubjects, api.AccessKeptOut.Subject()),
 	}
 }
 
@@ -196,7 +197,7 @@ func Operator(string) Grant {
 			jsAPI + "CONSUMER.NAMES.*", jsAPI + "CONSUMER.LIST.*", jsAPI + "DIRECT.GET.>", // for the stock nats command
 			api.Requests, rpc.PaceSubjects,
 		}),
-		DenyPublish: []string{api.LogSync.Subject(), api.PeerJoin.Subject()},
+		DenyPublish: []string{api.LogSync.Subject(), api.PeerJoin.Subject(), api.AccessKeptOut.Subject()},
 		Subscribe:   append(elections(), events.HeadsSubject, events.HeartbeatSubjects("*"), events.LifecyclesSubject),
 	}
 }
@@ -213,12 +214,15 @@ func Monitor(string) Grant {
 }
 
 // UserSync returns the grant of the process that keeps the users of an external NATS server up to date (package
-// usersync). It reads the peers of each pool and the invited keys, and publishes no fact.
+// usersync). It reads the peers of each pool and the invited keys, says whom its server admits, and publishes no fact.
 func UserSync(string) Grant {
 	return Grant{
-		Name:      "gate",
-		Publish:   each(restrictedRead, events.StreamPools, events.StreamDirectories),
-		Subscribe: []string{events.ElectedSubject(events.StreamPools), events.ElectedSubject(events.StreamDirectories)},
+		Name:    "gate",
+		Publish: append(each(restrictedRead, events.StreamPools, events.StreamDirectories), api.AccessKeptOut.Subject(), inboxes+".>"),
+		Subscribe: []string{
+			events.ElectedSubject(events.StreamPools), events.ElectedSubject(events.StreamDirectories), api.SiteIdentity.Subject(),
+			api.AccessAdmitted.Subject(), api.AccessCompare.Subject(), api.AccessAccept.Subject(), api.AccessKeptOut.Subject(),
+		},
 	}
 }
 

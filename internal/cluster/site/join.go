@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/stream/bus"
 )
@@ -124,6 +125,16 @@ func (e Evidence) Join(ctx context.Context, b *bus.Bus, store, name string) (Sit
 	return Identify(ctx, b, name)
 }
 
+// Refuse returns an error if the data folder belongs to another site than found, which is zero if it is not known. store
+// names that site's NATS in the message.
+func (e Evidence) Refuse(store string, found api.Identity) error {
+	if e.Home.Site == "" || found.UUID == "" || e.Home.Site == found.UUID {
+		return nil
+	}
+	return fault.New(fault.NotReady, "%s belongs to site %s (%s), and %s is that of site %s (%s): name the NATS of the first, or use another --data",
+		e.Dir, e.Home.Name, e.Home.Site, store, found.Name, found.UUID)
+}
+
 // checkSite returns an error if the NATS that b is connected to does not hold the data folder's site. It may have lost
 // the site's identity or directories, or hold another site. store names that NATS in error messages.
 func (e Evidence) checkSite(ctx context.Context, b *bus.Bus, store string) error {
@@ -133,9 +144,9 @@ func (e Evidence) checkSite(ctx context.Context, b *bus.Bus, store string) error
 		return e.lostDataError("%s does not know %s any more (stream %s)", store, e.site(), events.StreamPools)
 	case err != nil:
 		return err
-	case e.Home.Site != "" && e.Home.Site != known.UUID:
-		return fault.New(fault.NotReady, "%s belongs to site %s (%s), and %s is that of site %s (%s): name the NATS of the first, or use another --data",
-			e.Dir, e.Home.Name, e.Home.Site, store, known.Name, known.UUID)
+	}
+	if err := e.Refuse(store, api.Identity{UUID: known.UUID, Name: known.Name}); err != nil {
+		return err
 	}
 	directories, err := b.State(ctx, events.StreamDirectories)
 	if err == nil && directories.First > directories.Last && e.Copies > 0 { // the stream is empty

@@ -1,14 +1,17 @@
 package restoreguard
 
 import (
+	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
 )
@@ -31,22 +34,19 @@ func (l log) messages(t *testing.T) []bus.Message {
 // start reads a log as a process does that starts, and returns what has changed.
 func start(t *testing.T, file string, l log, own string) (*Guard, []string) {
 	t.Helper()
-	g, err := New(Config{
+	g := New(Config{
 		Log: slog.New(slog.DiscardHandler), File: file, Fallback: file + ".inside",
 		Site: "uuid", Name: "east", Own: map[string]string{"operator": own},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
 	for _, m := range l.messages(t) {
 		g.apply(m)
 	}
 	g.onCaughtUp()
-	if !g.restored {
+	if !g.book.Restored {
 		return g, nil
 	}
 	changes := []string{"restored"}
-	for _, c := range g.changes() {
+	for _, c := range g.report().Changes {
 		changes = append(changes, c.Kind+" "+c.Name+" "+c.Change)
 	}
 	return g, changes
@@ -72,19 +72,119 @@ func TestARestoredBackupIsNoticed(t *testing.T) {
 	differ := []string{"restored", "peer site-n rekeyed", "peer site-s missing", "peer site-w added"}
 	expect("the backup", backup, "O1", differ...)
 	grown := append(slices.Clone(backup), peer("x", "K1"), peer("y", "K1"), peer("z", "K1"), peer("z", "K1"))
-	g := expect("the backup, gone on with", grown, "O1", append(differ, "peer site-x added", "peer site-y added", "peer site-z added")...)
-	g.write() // accepted
+	expect("the backup, gone on with", grown, "O1", differ...).accept()
 	expect("after it was accepted", grown, "O1")
 	expect("a key was replaced", grown, "O2")
 	expect("the old key is added", grown, "O1", "restored", "user operator rekeyed")
 	expect("a backup with the old key", backup, "O1", "restored", "peer site-x missing", "peer site-y missing", "peer site-z missing", "user operator rekeyed")
 	expect("that key was deleted", backup, "O3", "restored", "peer site-x missing", "peer site-y missing", "peer site-z missing")
-	if err := os.WriteFile(file, []byte("{"), 0o600); err != nil {
+}
+
+func added(name string) events.Fact {
+	return &events.PeerAdded{Pool: "vms", Peer: name, Site: name, Key: "K" + name, Direction: events.ReceiveAndSend}
+}
+
+func removed(name string) events.Fact { return &events.PeerRemoved{Pool: "vms", Peer: name} }
+
+// then lets a running guard read further facts.
+func (g *Guard) then(t *testing.T, facts ...events.Fact) *Guard {
+	for _, m := range log(facts).messages(t) {
+		m.Sequence = g.read + 1
+		g.apply(m)
+		g.onCaughtUp()
+	}
+	return g
+}
+
+func demandKeptOut(t *testing.T, when string, g *Guard, want ...string) {
+	t.Helper()
+	users, _ := g.KeptOut()
+	if got := lists.Map(users, func(p api.Principal) string { return p.Name }); !slices.Equal(got, want) {
+		t.Errorf("%s: kept out: %q, want %q", when, got, want)
+	}
+}
+
+// restoredGuard returns the guard of a site that has removed the peer a, and then went back to the returned log.
+func restoredGuard(t *testing.T) (g *Guard, file string, backup log) {
+	file = filepath.Join(t.TempDir(), "guests")
+	backup = log{&events.PoolCreated{Pool: "vms"}, added("a"), added("b")}
+	g, _ = start(t, file, backup, "O1")
+	g.then(t, removed("a"))
+	g, _ = start(t, file, backup, "O1")
+	demandKeptOut(t, "after the restore", g, "a")
+	return g, file, backup
+}
+
+func TestRemovalAfterARestoreOutlastsTheNext(t *testing.T) {
+	g, file, backup := restoredGuard(t)
+	demandKeptOut(t, "with a new peer", g.then(t, added("c"), removed("b")), "a")
+	g, _ = start(t, file, backup, "O1")
+	demandKeptOut(t, "after the second restore", g, "a", "b")
+	g.accept()
+	demandKeptOut(t, "after it was accepted", g)
+}
+
+func TestPeerThatIsPairedAgainIsAdmitted(t *testing.T) {
+	g, _, _ := restoredGuard(t)
+	demandKeptOut(t, "while the server may still have it", g.then(t, removed("a")), "a")
+	demandKeptOut(t, "after a new pairing", g.then(t, added("a")))
+}
+
+func TestUsedTokenIsKeptOut(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "guests")
+	expires := events.InstantOf(time.Now().Add(time.Hour))
+	backup := log{&events.PoolCreated{Pool: "vms"}, &events.TokenCreated{Pool: "vms", Token: "t", Key: "KT", Expires: expires}}
+	g, _ := start(t, file, backup, "O1")
+	g.then(t, &events.PeerAdded{Pool: "vms", Peer: "a", Token: "t"})
+	g, _ = start(t, file, backup, "O1")
+	demandKeptOut(t, "after the restore", g, "t")
+}
+
+func TestGuestbooksTellEachOther(t *testing.T) {
+	knowing, _, backup := restoredGuard(t)
+	fresh, _ := start(t, filepath.Join(t.TempDir(), "guests"), backup, "O1")
+	theirs := knowing.adopt(api.KeptOut{})
+	fresh.adopt(theirs)
+	demandKeptOut(t, "at a new node", fresh, "a")
+	fresh.accept()
+	fresh.adopt(theirs)
+	demandKeptOut(t, "when a node returns that has missed the acceptance", fresh)
+	fresh.adopt(api.KeptOut{Users: []api.Principal{{Kind: api.KindOwnUser, Name: "operator", Key: "O1"}}})
+	fresh.accept()
+	demandKeptOut(t, "with a key that another node knows as replaced", fresh, "operator")
+}
+
+func TestDamagedGuestbookLocksNobodyOut(t *testing.T) {
+	for name, damage := range map[string]func(string) string{
+		"cut off":         func(text string) string { return text[:len(text)/2] },
+		"zeroed":          func(text string) string { return strings.Repeat("\x00", len(text)) },
+		"with a typo":     func(text string) string { return strings.Replace(text, `"Kb"`, `"Kc"`, 1) },
+		"with a bad name": func(text string) string { return strings.Replace(text, `"checksum"`, `"checksun"`, 1) },
+	} {
+		_, file, backup := restoredGuard(t)
+		text, err := os.ReadFile(file)
+		if err := errors.Join(err, os.WriteFile(file, []byte(damage(string(text))), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		older := log{backup[0], backup[2]}
+		for range 2 { // the report outlasts a restart
+			g, _ := start(t, file, older, "O1")
+			demandKeptOut(t, name, g)
+			if g.report().Damaged == "" {
+				t.Errorf("%s: the damage is not reported", name)
+			}
+		}
+	}
+}
+
+func TestGuestbookOfTheLastReleaseKeepsOut(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "guests")
+	const text = `{"site": "uuid", "read": 4, "chain": "00", "guests": [{"kind": "peer", "pool": "vms", "name": "b", "id": "b", "key": "Kb"}]}`
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := New(Config{File: file}); err == nil {
-		t.Error("a damaged book is read")
-	}
+	g, _ := start(t, file, log{&events.PoolCreated{Pool: "vms"}, added("a"), added("b")}, "O1")
+	demandKeptOut(t, "after the restore", g, "a")
 }
 
 func TestRemedies(t *testing.T) {

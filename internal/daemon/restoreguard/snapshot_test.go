@@ -67,20 +67,20 @@ func (p *pools) purge(below uint64) {
 }
 
 // expect runs a guard until it has read the stream.
-func (p *pools) expect(when, file string, restored bool, peers int) {
+func (p *pools) expect(when, file string, restored bool, peers int) *Guard {
 	p.t.Helper()
-	g, err := New(Config{Bus: p.Bus, Log: p.Log, File: file, Site: "uuid", Name: "east"})
-	p.check(err)
+	g := New(Config{Bus: p.Bus, Log: p.Log, File: file, Site: "uuid", Name: "east"})
 	stop := sitetest.Run(p.t, g.Run)
 	sitetest.Eventually(p.t, "the guard has read the stream", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		return g.caughtUp
+		return g.current
 	})
 	stop()
-	if g.restored != restored || len(g.admitted()) != peers {
-		p.t.Errorf("%s: restored: %t, admitted: %+v", when, g.restored, g.admitted())
+	if g.book.Restored != restored || len(g.admitted()) != peers {
+		p.t.Errorf("%s: restored: %t, admitted: %+v", when, g.book.Restored, g.admitted())
 	}
+	return g
 }
 
 func TestCompactionIsNoRestore(t *testing.T) {
@@ -109,5 +109,25 @@ func TestCompactionHidesNoRestore(t *testing.T) {
 	restored.expect("with a snapshot beyond what was read", file, true, 2)
 	restored.purge(begun)
 	restored.expect("after the proof was purged", file, true, 2)
-	original.expect("with the original stream back", file, false, 1)
+	if g := original.expect("with the original stream back", file, true, 1); len(g.report().Changes) > 0 {
+		t.Errorf("with the original stream back: %+v", g.report().Changes)
+	}
+}
+
+// The repair of a compacted stream looks like a compaction, but its snapshot has no chain.
+func TestRepairOfACompactedStreamIsNoticed(t *testing.T) {
+	t.Parallel()
+	p, file := newPools(t), filepath.Join(t.TempDir(), "guests")
+	p.addPeers("a", "b")
+	p.publish(&events.PeerRemoved{Pool: "vms", Peer: "b"})
+	p.expect("at first", file, false, 1)
+	p.addPeers("b") // stands for the repair's barrier, which the guard has not read
+	begun := p.publish(&events.StreamSnapshotBegun{Stream: events.StreamPools})
+	parts, end := events.SplitSnapshot(events.StreamPools, begun, p.kept)
+	p.publish(parts[0])
+	p.publish(end)
+	p.purge(begun)
+	if out, _ := p.expect("after the repair", file, true, 2).KeptOut(); len(out) != 1 || out[0].Name != "b" {
+		t.Errorf("kept out: %+v", out)
+	}
 }

@@ -391,10 +391,10 @@ func (s *survey) poolFacts(p *Plan, self *events.SiteNumbered, now events.Instan
 	}
 
 	for _, k := range invited.List() {
-		p.addRestored("invited key %s, unless it had been revoked: see `tidemark access list`", k.Name)
+		p.addRestored("invited key %s, which the guestbook keeps out if it had been revoked: see `tidemark access compare`", k.Name)
 	}
 	for name := range s.peers() {
-		p.addRestored("peer %s, unless it had been removed: see `tidemark mirror peer list`", name)
+		p.addRestored("peer %s, which the guestbook keeps out if it had been removed: see `tidemark access compare`", name)
 	}
 	return facts
 }

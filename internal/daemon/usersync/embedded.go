@@ -3,14 +3,11 @@ package usersync
 import (
 	"context"
 	"fmt"
-	"log/slog"
-	"slices"
 	"sync/atomic"
 
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
-	"tidemark/internal/stream/bus"
 )
 
 // Embedded is a NATS server in this process, which starts without users.
@@ -21,9 +18,11 @@ type Embedded interface {
 }
 
 // RunEmbedded keeps the users of a node's embedded NATS server in step with the control streams, like [Run], until ctx
-// ends. It admits own, the site's own users, before it has read the streams. It also answers [api.AccessAdmitted],
+// ends. It admits the site's own users before it has read the streams. It also answers [api.AccessAdmitted],
 // which asks whether this node's server admits a key.
-func RunEmbedded(ctx context.Context, b *bus.Bus, server Embedded, site, node string, own []grants.User, log *slog.Logger) error {
+func RunEmbedded(ctx context.Context, cfg Config, server Embedded, node string) error {
+	keptOut, _ := cfg.Guestbook.KeptOut()
+	own := cfg.withOwnUsers(nil, keptOut)
 	if err := server.SetFirstUsers(own); err != nil {
 		return err
 	}
@@ -34,15 +33,17 @@ func RunEmbedded(ctx context.Context, b *bus.Bus, server Embedded, site, node st
 		builtIn = append(builtIn, api.AccessKey{Name: u.Name, Role: u.Name, Key: u.Key, BuiltIn: true})
 	}
 	answer := func(_ context.Context, q api.AdmittedRequest) (api.Admitted, error) {
-		admitted := slices.ContainsFunc(*r.users.Load(), func(u grants.User) bool { return u.Key == q.Key })
-		return api.Admitted{Node: node, Admitted: admitted, BuiltIn: builtIn}, nil
+		a := cfg.admission(*r.users.Load(), q.Key)
+		a.Node = node
+		a.BuiltIn = builtIn
+		return a, nil
 	}
-	stop, err := rpc.Serve(ctx, b.Conn(), log, api.AccessAdmitted.Handle(answer))
+	stop, err := rpc.Serve(ctx, cfg.Bus.Conn(), cfg.Log, api.AccessAdmitted.Handle(answer))
 	if err != nil {
 		return fmt.Errorf("answer requests about keys: %w", err)
 	}
 	defer stop()
-	return Run(ctx, b, r, site, own, log)
+	return Run(ctx, cfg, r)
 }
 
 // recorder remembers the users that a server has accepted.

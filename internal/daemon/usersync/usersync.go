@@ -1,12 +1,14 @@
 // Package usersync keeps the users of a running NATS server in step with the site's control streams. A peer is admitted
 // while it is a peer, and the bearer of a token until the token is used, expires or is revoked. An invited key is
-// admitted until it is revoked. Package grants decides the permissions.
+// admitted until it is revoked. The guestbook (package restoreguard) keeps out those that a restore has brought back.
+// Package grants decides the permissions.
 package usersync
 
 import (
 	"context"
 	"log/slog"
 	"reflect"
+	"slices"
 	"sync"
 	"time"
 
@@ -15,6 +17,8 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/daemon/restoreguard"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
 )
 
@@ -36,16 +40,26 @@ const (
 // retryDelay is the wait after the server has rejected an update.
 const retryDelay = time.Second
 
-// Run keeps the users of a NATS server up to date until ctx ends. The server gets the site's own users (own), and the
-// peers, tokens and invited keys that the control streams admit. Run does not change the server until it has read those
-// streams to their ends. It retries an update that fails, and returns an error if a stream cannot be followed.
-func Run(ctx context.Context, b *bus.Bus, server Server, site string, own []grants.User, log *slog.Logger) error {
-	s := &syncer{server: server, own: own, log: log, peerUsers: grants.NewPeerUsers(site), changed: make(chan struct{}, 1)}
+// Config describes the site whose users a server gets.
+type Config struct {
+	Bus  *bus.Bus
+	Log  *slog.Logger
+	Site string        // its name
+	Own  []grants.User // its own users
+	// Guestbook must run meanwhile.
+	Guestbook *restoreguard.Guard
+}
+
+// Run keeps the users of a NATS server up to date until ctx ends. The server gets the site's own users, and the peers,
+// tokens and invited keys that the control streams admit. Run does not change the server until it and the guestbook have
+// read those streams to their ends. It retries an update that fails, and returns an error if a stream cannot be followed.
+func Run(ctx context.Context, cfg Config, server Server) error {
+	s := &syncer{Config: cfg, server: server, peerUsers: grants.NewPeerUsers(cfg.Site), changed: make(chan struct{}, 1)}
 	var caughtUp sync.WaitGroup
 	group, inner := errgroup.WithContext(ctx)
 	for _, stream := range []string{events.StreamPools, events.StreamDirectories} {
 		caughtUp.Add(1)
-		group.Go(func() error { return b.FollowFacts(inner, stream, caughtUp.Done, s.evolve) })
+		group.Go(func() error { return cfg.Bus.FollowFacts(inner, stream, caughtUp.Done, s.evolve) })
 	}
 	group.Go(func() error { return s.run(inner, &caughtUp) })
 	if err := group.Wait(); err != nil && ctx.Err() == nil {
@@ -55,12 +69,11 @@ func Run(ctx context.Context, b *bus.Bus, server Server, site string, own []gran
 }
 
 type syncer struct {
+	Config
 	server  Server
-	own     []grants.User
-	log     *slog.Logger
 	changed chan struct{}
-	users   []grants.User // the peer users that the server has
-	synced  bool          // the server has received the peer users at least once, even if there are none
+	users   []grants.User // those that the server has
+	synced  bool          // the server has received the users at least once, even if there are none
 
 	mu        sync.Mutex
 	peerUsers *grants.PeerUsers
@@ -90,18 +103,20 @@ func (s *syncer) run(ctx context.Context, caughtUp *sync.WaitGroup) error {
 		caughtUp.Wait()
 		close(read)
 	}()
-	if !wait.Receive(ctx, read) {
+	if !wait.Receive(ctx, read) || !wait.Receive(ctx, s.Guestbook.Ready()) {
 		return nil
 	}
 	for {
 		began := time.Now()
-		delay := s.update()
+		keptOut, accepted := s.Guestbook.KeptOut()
+		delay := s.update(keptOut)
 		// Pause, so that a burst of changes leads to few updates. The slower an update is, the longer the pause.
 		cooldown := max(cooldownMin, cooldownFactor*time.Since(began))
 		wait.Sleep(ctx, min(cooldown, cooldownMax))
 		timer := time.NewTimer(delay)
 		select {
 		case <-s.changed:
+		case <-accepted:
 		case <-timer.C:
 		case <-ctx.Done():
 			timer.Stop()
@@ -115,17 +130,19 @@ func (s *syncer) run(ctx context.Context, caughtUp *sync.WaitGroup) error {
 const updateIntervalMax = 24 * time.Hour
 
 // update gives the server the current users, and returns the time until the next update is due.
-func (s *syncer) update() time.Duration {
+func (s *syncer) update(keptOut []api.Principal) time.Duration {
 	now := time.Now()
 	s.mu.Lock()
-	users, next := s.peerUsers.Users(events.InstantOf(now))
+	s.peerUsers.KeepOut(keptOut)
+	guests, next := s.peerUsers.Users(events.InstantOf(now))
 	s.mu.Unlock()
+	users := s.withOwnUsers(guests, keptOut)
 	if !s.synced || !reflect.DeepEqual(users, s.users) {
-		if err := s.server.SetUsers(s.withOwnUsers(users)); err != nil {
-			s.log.Error("the users of the NATS server were not changed: new peers and keys may be refused, and removed ones admitted", "error", err)
+		if err := s.server.SetUsers(users); err != nil {
+			s.Log.Error("the users of the NATS server were not changed: new peers and keys may be refused, and removed ones admitted", "error", err)
 			return retryDelay
 		}
-		s.log.Info("the users of the NATS server were changed", "guests", len(users))
+		s.Log.Info("the users of the NATS server were changed", "guests", len(guests))
 		s.users = users
 		s.synced = true
 	}
@@ -136,12 +153,14 @@ func (s *syncer) update() time.Duration {
 }
 
 // withOwnUsers returns the site's own users followed by the peer users. It drops a peer user whose key belongs to one
-// of the site's own users, because that key would get the wrong permissions.
-func (s *syncer) withOwnUsers(peerUsers []grants.User) []grants.User {
+// of the site's own users, because that key would get the wrong permissions. It also drops an own user that is kept out.
+func (c Config) withOwnUsers(peerUsers []grants.User, keptOut []api.Principal) (all []grants.User) {
 	taken := map[string]bool{}
-	all := append([]grants.User{}, s.own...)
-	for _, u := range all {
+	for _, u := range c.Own {
 		taken[u.Key] = true
+		if !slices.ContainsFunc(keptOut, func(p api.Principal) bool { return p.Kind == api.KindOwnUser && p.Key == u.Key }) {
+			all = append(all, u)
+		}
 	}
 	for _, u := range peerUsers {
 		if !taken[u.Key] {
@@ -149,4 +168,11 @@ func (s *syncer) withOwnUsers(peerUsers []grants.User) []grants.User {
 		}
 	}
 	return all
+}
+
+// admission returns the answer to [api.AccessAdmitted] for a server that has these users.
+func (c Config) admission(users []grants.User, key string) api.Admitted {
+	hasKey := func(u grants.User) bool { return u.Key == key }
+	admitted := slices.ContainsFunc(users, hasKey)
+	return api.Admitted{Admitted: admitted, Pending: !admitted && c.Guestbook.Lists(key)}
 }

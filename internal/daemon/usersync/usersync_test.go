@@ -2,6 +2,7 @@ package usersync_test
 
 import (
 	"context"
+	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"
+	"tidemark/internal/daemon/restoreguard"
 	"tidemark/internal/daemon/usersync"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/tier"
@@ -45,6 +47,14 @@ func (d *door) has(want ...string) func() bool {
 	}
 }
 
+// run keeps the users of d current until the test ends.
+func run(t *testing.T, at *sitetest.Site, d *door, own []grants.User) {
+	book := restoreguard.New(restoreguard.Config{Bus: at.Bus, Log: at.Log, File: filepath.Join(t.TempDir(), "guests"), Site: "uuid", Name: "east"})
+	sitetest.Run(t, book.Run)
+	cfg := usersync.Config{Bus: at.Bus, Log: at.Log, Site: "east", Own: own, Guestbook: book}
+	sitetest.Run(t, func(ctx context.Context) error { return usersync.Run(ctx, cfg, d) })
+}
+
 func draw(t *testing.T) string {
 	t.Helper()
 	key, err := keys.New()
@@ -74,7 +84,7 @@ func TestKeep(t *testing.T) {
 	say(&events.PeerAdded{Pool: "vms", Peer: "w", Key: peer, Direction: events.ReceiveAndSend})
 	d := &door{}
 	own := []grants.User{grants.Operator("east").User(operator)}
-	sitetest.Run(t, func(ctx context.Context) error { return usersync.Run(ctx, at.Bus, d, "east", own, at.Log) })
+	run(t, at, d, own)
 	self, west, token := "operator "+operator, "peer of pool vms "+peer, "token of pool vms "+bearer
 	sitetest.Eventually(t, "the peer is let in", d.has(self, west))
 
@@ -104,7 +114,7 @@ func TestFirstUpdateIsComplete(t *testing.T) {
 	publish(&events.KeyInvited{Name: "hv1", Role: "gateway", Key: invited})
 	d := &door{}
 	own := []grants.User{grants.Operator("east").User(operator)}
-	sitetest.Run(t, func(ctx context.Context) error { return usersync.Run(ctx, at.Bus, d, "east", own, at.Log) })
+	run(t, at, d, own)
 	sitetest.Eventually(t, "the key is admitted", d.has("operator "+operator, "hv1, invited as gateway "+invited))
 	d.mu.Lock()
 	if d.told != 1 {

@@ -67,6 +67,7 @@ type address struct {
 	name     string
 	urls     []string // of the site's nodes, in the order in which they are tried
 	peerUser bool     // the server requires authentication
+	pin      *bus.Pin
 	log      *slog.Logger
 	options  []nats.Option
 }
@@ -158,7 +159,7 @@ func connect(ctx context.Context, to address, url string) (*Wire, error) {
 	ended, end := context.WithCancel(context.Background())
 	d := &dialer{ctx: ctx, traffic: newTraffic()}
 	b, err := bus.Connect(bus.Config{
-		Name: to.name, URL: url, Log: to.log, PullBytes: pullBytes, PeerUser: to.peerUser,
+		Name: to.name, URL: url, Log: to.log, PullBytes: pullBytes, PeerUser: to.peerUser, Pin: to.pin,
 		Options: slices.Concat(to.options, []nats.Option{
 			nats.NoReconnect(), nats.Timeout(dialTimeout), d.install,
 			nats.PingInterval(time.Hour), // the link sends its own probes

@@ -197,7 +197,9 @@ func (l *Links) connect(peer events.PeerAdded) (*Link, error) {
 	link := Over(nil, nil)
 	urls := l.preferredFirst(url, peers.Shuffled(url)) // one order, so that both connections likely reach one node
 	to := func(suffix string) address {
-		return address{name: l.name + suffix, urls: urls, peerUser: peer.Auth, log: l.log.With("site", peer.Site), options: options}
+		return address{
+			name: l.name + suffix, urls: urls, peerUser: peer.Auth, pin: l.dialer.Pin(peer), log: l.log.With("site", peer.Site), options: options,
+		}
 	}
 	if len(urls) > 1 {
 		link.nodes = &nodes{to: to(""), prefer: func(node string) { l.preferred.Store(url, node) }}

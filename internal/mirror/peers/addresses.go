@@ -63,8 +63,8 @@ func Overlap(a, b string) bool {
 
 // Reach connects to whichever NATS server in a comma-separated list answers first. Its attempts overlap, each starting
 // at most headStart after the previous one. The NATS library would try the servers one at a time, and wait for each
-// node that is frozen or cut off.
-func Reach(list string, options ...nats.Option) (*nats.Conn, error) {
+// node that is frozen or cut off. A server of another site than pin's counts as a failed attempt.
+func Reach(pin *bus.Pin, list string, options ...nats.Option) (*nats.Conn, error) {
 	type try struct {
 		nc  *nats.Conn
 		err error
@@ -77,7 +77,7 @@ func Reach(list string, options ...nats.Option) (*nats.Conn, error) {
 		var next <-chan time.Time
 		if len(left) > 0 {
 			go func(address string) {
-				nc, err := bus.Reach(address, options...)
+				nc, err := pin.Reach(address, options...)
 				ended <- try{nc, err}
 			}(left[0])
 			left = left[1:]

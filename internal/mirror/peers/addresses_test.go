@@ -43,7 +43,7 @@ func TestWhicheverNodeAnswersIsReached(t *testing.T) {
 	}
 	for range 4 { // the order is by chance
 		began := time.Now()
-		nc, err := peers.Reach(list, nats.Timeout(20*time.Second), nats.NoReconnect())
+		nc, err := peers.Reach(nil, list, nats.Timeout(20*time.Second), nats.NoReconnect())
 		if err != nil {
 			t.Fatal(err)
 		}

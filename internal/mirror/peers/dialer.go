@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"net"
 	"os"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -21,6 +22,7 @@ import (
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
@@ -35,6 +37,23 @@ type Dialer struct {
 	// Home is the site's own NATS, used when a pool follows another pool of the same site. The address that peers are
 	// given may not be reachable from here.
 	Home *bus.Bus
+	// Pins has a [*bus.Pin] for each peer, by its UUID. If it is nil, any site may answer at a peer's address.
+	Pins *sync.Map
+	// KeptOut reports whether a restore has brought back a peer that was removed. It may be nil.
+	KeptOut func(events.PeerAdded) bool
+}
+
+// Pin returns the pin that keeps connections at a peer's site, or nil.
+func (d Dialer) Pin(peer events.PeerAdded) *bus.Pin {
+	switch {
+	case d.Pins == nil:
+		return nil
+	case peer.SameSite:
+		return d.Home.Pin()
+	}
+	stored, _ := d.Pins.LoadOrStore(peer.Peer, bus.PinTo(peer.Peer))
+	pin, _ := stored.(*bus.Pin) // the map holds nothing else
+	return pin
 }
 
 // Public returns the public half of the site's key; empty: it has none.
@@ -61,6 +80,9 @@ func (d Dialer) PairingKey(peer string) string {
 // loginKey returns the key with which the site logs in at a peer, or nil if the peer requires none.
 func (d Dialer) loginKey(peer events.PeerAdded) (*keys.Key, error) {
 	switch {
+	case d.KeptOut != nil && d.KeptOut(peer):
+		return nil, fault.New(fault.Denied,
+			"site %s was removed as a peer, and came back with a restore: see `%s`", peer.Site, hints.Command("access", "compare"))
 	case !peer.Auth:
 		return nil, nil //nolint:nilnil // a nil key does not authenticate
 	case d.Key == nil:
@@ -186,7 +208,7 @@ func (d Dialer) Visit(
 		options = append(options, nats.CustomInboxPrefix(grants.HelloInbox(key.Public())))
 	}
 
-	if nc, err = Reach(peer.URL, options...); err != nil {
+	if nc, err = Reach(d.Pin(peer), peer.URL, options...); err != nil {
 		end(nil)
 		dialErr := dialler.err.Load()
 		dialFailed := dialErr != nil && *dialErr != nil

@@ -12,7 +12,8 @@ var (
 	AccessRevoke = ofSite[RevokeRequest, AccessKey]("site.revoke", rpc.Taken, V03)
 )
 
-// AccessAdmitted asks each process that embeds a NATS server and requires keys which keys it admits.
+// AccessAdmitted asks which keys a NATS server admits. Each process that embeds one and requires keys answers, and so
+// does the gate of each external one.
 var AccessAdmitted = ofEach[AdmittedRequest, Admitted]("site.admitted", V03, Repeatable)
 
 // KindInvited is the kind of a [Principal] that was invited.
@@ -61,4 +62,8 @@ type Admitted struct {
 	// Admitted is set if the server admits the request's key. Otherwise it has no connection with that key.
 	Admitted bool        `json:"admitted"`
 	BuiltIn  []AccessKey `json:"built_in"`
+	// Pending is set while the server or the guestbook may lack a change of that key.
+	Pending bool `json:"pending,omitempty"`
+	// Gate is set if the server is external. Node is then its name, or empty if the gate has not found it.
+	Gate bool `json:"gate,omitempty"`
 }

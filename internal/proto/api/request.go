@@ -25,7 +25,7 @@ type Spec struct {
 // Release is a release of Tidemark.
 type Release int
 
-// The releases 0.1.0 to 0.5.0, and the one after them.
+// The releases 0.1.0 to 0.6.0, and the one after them.
 const (
 	V01 Release = iota + 1
 	V02
@@ -33,6 +33,7 @@ const (
 	V04
 	V05
 	V06
+	V07
 )
 
 // A Trait is a property of a request.

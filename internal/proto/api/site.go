@@ -87,7 +87,25 @@ type DashboardAddress struct {
 	URL  string `json:"url"` // empty: that process serves no HTTP
 }
 
-// AccessCompare asks each process that runs the policy service to compare the users that the site admits with those
+// SiteIdentity asks which site a NATS server belongs to. Each process of the site answers, and every user may ask.
+var SiteIdentity = ofEach[Nothing, Identity]("site.identity", V07, Repeatable)
+
+// Identity names a site.
+type Identity struct {
+	UUID string `json:"uuid"`
+	Name string `json:"name"`
+}
+
+// AccessKeptOut tells each process with a guestbook whom the sender keeps out, and asks whom that process keeps out.
+var AccessKeptOut = ofEach[KeptOut, KeptOut]("site.kept-out", V07, Repeatable)
+
+// KeptOut lists the users that a restore has brought back, and that no operator has accepted.
+type KeptOut struct {
+	Users []Principal `json:"users"`
+	Gate  bool        `json:"gate,omitempty"` // the list is that of the gate of an external NATS server
+}
+
+// AccessCompare asks each process with a guestbook to compare the users that the site admits with those
 // that it admitted before.
 var AccessCompare = ofEach[Nothing, AccessReport]("site.guests", V02, Repeatable|Monitor)
 
@@ -101,6 +119,12 @@ type AccessReport struct {
 	Node     string         `json:"node"`
 	Restored bool           `json:"restored"`
 	Changes  []AccessChange `json:"changes"`
+	// Damaged says why the guestbook could not be read, until an operator has accepted the site's users.
+	Damaged string `json:"damaged,omitempty"`
+	// GateOf is set by a gate, to the external NATS server that has loaded its current users.
+	GateOf string `json:"gate_of,omitempty"`
+	// NeedGates are the external NATS servers that must each have a gate.
+	NeedGates []string `json:"need_gates,omitempty"`
 }
 
 // Principal is a user that the site admits: a peer, the bearer of a token, or one of the site's own users.
@@ -126,7 +150,9 @@ const (
 type AccessChange struct {
 	Principal
 	Change string `json:"change"` // added, missing or rekeyed
-	Do     string `json:"do"`
+	// KeptOut is set if the site refuses the user until an operator accepts it.
+	KeptOut bool   `json:"kept_out,omitempty"`
+	Do      string `json:"do"`
 }
 
 // Requests that the notifier service serves.

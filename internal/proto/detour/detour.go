@@ -100,6 +100,21 @@ func Through(base nats.CustomDialer) nats.Option {
 	}
 }
 
+// Intercept makes a connection and its detours dial with d, and returns the dialer that d replaces. It is for an option
+// that comes after [Allow] and [Through].
+func Intercept(o *nats.Options, d nats.CustomDialer) (replaced nats.CustomDialer) {
+	at := &o.CustomDialer
+	if c, ok := o.CustomDialer.(*cluster); ok {
+		at = &c.base
+	}
+	replaced = *at
+	*at = d
+	if replaced == nil {
+		return cmp.Or(o.Dialer, &net.Dialer{Timeout: o.Timeout})
+	}
+	return replaced
+}
+
 // dialer makes connections that are closed when a write times out. Otherwise the NATS client would continue on the
 // connection without the data that it failed to write.
 type dialer struct {

@@ -97,6 +97,17 @@ func fetchAnswer(ctx context.Context, nc *nats.Conn, subject string, request any
 	return answer, nil
 }
 
+// Raw sends a request to the NATS server itself, and returns its answer as it is. The errors are those of [Call].
+func Raw(ctx context.Context, nc *nats.Conn, subject string, body []byte) ([]byte, error) {
+	ctx, release := untilDenied(ctx, subject)
+	defer release()
+	msg, err := nc.RequestWithContext(ctx, subject, body)
+	if err != nil {
+		return nil, noAnswerError(ctx, nc, subject, body, err)
+	}
+	return msg.Data, nil
+}
+
 // undelivered reports whether no service has got a request, so that it may be sent through another server.
 func undelivered(err error) bool { return IsNoResponder(err) && !errors.Is(err, ErrTaken) }
 

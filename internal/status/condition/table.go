@@ -10,6 +10,8 @@ const (
 	QuorumLost         Name = "quorum_lost"
 	MonitoringBlind    Name = "monitoring_blind"
 	SiteRestored       Name = "site_restored"
+	GuestbookDamaged   Name = "guestbook_damaged"
+	GateDown           Name = "gate_down"
 	StoreDamaged       Name = "store_damaged"
 	ServerNotSyncing   Name = "server_not_syncing"
 	StreamUnsafe       Name = "stream_unsafe"
@@ -136,8 +138,16 @@ func siteRows() []Condition {
 		Do:      "Start the policy service and the notifier of a node, and check that they reach NATS.",
 	}, {
 		Name: SiteRestored, Rank: Grave, From: Nodes, Alert: "SiteRestored",
-		Summary: "the site's data has gone back in time, as after a restore from a backup, so revoked keys and removed peers may have access again",
+		Summary: "the site's data has gone back in time, as after a restore from a backup, and the revoked keys and removed peers in it are kept out",
 		Do:      "Run `tidemark access compare`, and undo or accept what it lists.",
+	}, {
+		Name: GuestbookDamaged, Rank: Broken, From: Nodes, Alert: "GuestbookDamaged",
+		Summary: "a guestbook was damaged and is begun anew, so it does not know which keys and peers were revoked before",
+		Do:      "Check that host's disk. If you have just restored the site, check its keys and peers. Then run `tidemark access compare --accept`.",
+	}, {
+		Name: GateDown, Rank: Grave, From: Nodes, Alert: "GateDown", For: time.Minute,
+		Summary: "no gate keeps the users of an external NATS server current, so it admits revoked keys and refuses new ones",
+		Do:      "Start `tidemark-gate.service` at that server's host. If it runs, read its log and the server's.",
 	}, {
 		Name: StoreDamaged, Rank: Grave, From: Nodes, Alert: "StoreDamaged",
 		Summary: "blocks of a NATS store were damaged",
@@ -515,8 +525,8 @@ func processRows() []Condition {
 	}, {
 		Name: GatewayRefused, Rank: Broken, From: Scrapes, Alert: "GatewayRefused", For: time.Minute,
 		ShownAs: []Name{ClientRefused, ClientAway, ClientAwaited},
-		Summary: "a site refuses a gateway's key, or the gateway refuses the site's certificate",
-		Do:      "Give the gateway a key that this site admits, and the site's certificate authority.",
+		Summary: "a site refuses a gateway's key, or the gateway refuses the site's certificate, or another site has taken the address",
+		Do:      "Give the gateway a key that this site admits, and the site's certificate authority. If another site answers, the gateway's log says what to do.",
 	}, {
 		Name: GatewayCutOff, Rank: Broken, From: Scrapes, Alert: "GatewayCutOff", For: time.Minute,
 		ShownAs: []Name{ClientRefused, ClientAway, ClientAwaited},

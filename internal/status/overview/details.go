@@ -70,6 +70,9 @@ func FetchDetails(ctx context.Context, nc *nats.Conn, timeout time.Duration) (d 
 	})
 	ask(condition.Nodes, func() (err error) {
 		d.Access, err = api.AccessCompare.Call(ctx, nc, api.Nothing{})
+		if len(withoutGate(d.Access)) > 0 { // a busy gate may have answered too late
+			d.Access, err = api.AccessCompare.Call(ctx, nc, api.Nothing{})
+		}
 		return err
 	})
 	ask(condition.Nodes, func() (err error) {
@@ -95,7 +98,7 @@ func FetchDetails(ctx context.Context, nc *nats.Conn, timeout time.Duration) (d 
 }
 
 func (d Details) warnings() []Warning {
-	return slices.Concat(certificateWarnings(d.Certificates), restoreWarnings(d.Access), damagedBlockWarnings(d.Damaged),
+	return slices.Concat(certificateWarnings(d.Certificates), accessWarnings(d.Access), damagedBlockWarnings(d.Damaged),
 		linkWarnings(linksOf(d.Damaged)), troubleWarnings(d.Troubles), d.serverWarnings(), ReceiverWarnings(d.Receivers...))
 }
 
@@ -137,9 +140,30 @@ func certificateWarnings(all []api.Certificate) (found []Warning) {
 	return found
 }
 
-// restoreWarnings reports the nodes that have detected a restored backup.
-func restoreWarnings(all []api.AccessReport) (found []Warning) {
+// withoutGate returns the external NATS servers that need a gate, and have none that works.
+func withoutGate(all []api.AccessReport) (servers []string) {
 	for _, g := range all {
+		servers = append(servers, g.NeedGates...)
+	}
+	slices.Sort(servers)
+	return slices.DeleteFunc(slices.Compact(servers), func(server string) bool {
+		return slices.ContainsFunc(all, func(g api.AccessReport) bool { return g.GateOf == server })
+	})
+}
+
+// accessWarnings reports the NATS servers without a gate, and the guestbooks that were damaged or have detected a
+// restored backup.
+func accessWarnings(all []api.AccessReport) (found []Warning) {
+	if servers := withoutGate(all); len(servers) > 0 {
+		message := "no gate keeps the users of " + strings.Join(servers, " and ") + " current, so revoked keys and removed peers keep their access"
+		do := hints.Do("start tidemark-gate.service at that server's host; if it runs, read its log and the server's")
+		found = append(found, Warn(condition.GateDown, Subject{Kind: OfNATS}, message, do))
+	}
+	for _, g := range all {
+		if g.Damaged != "" {
+			do := hints.Do("check that host's disk, and see how to end this", hints.Here("access", "compare"))
+			found = append(found, Warn(condition.GuestbookDamaged, Named(g.Node), "its guestbook is begun anew: "+g.Damaged, do))
+		}
 		if g.Restored {
 			differences := quantity.Count(len(g.Changes), "peer, token or key differs", "peers, tokens or keys differ")
 			message := fmt.Sprintf("the site is older than it was, as after a backup was restored: %s", differences)

@@ -87,6 +87,8 @@ type Config struct {
 	Dial func() (net.Conn, error)
 	// Replicas is how many servers keep each new stream; zero is one.
 	Replicas int
+	// Pin keeps the connection at one site. It is nil for a server in this process.
+	Pin *Pin
 	// Options are added to the connection's.
 	Options []nats.Option
 }
@@ -94,6 +96,7 @@ type Config struct {
 // Bus is a connection to a site's NATS.
 type Bus struct {
 	nc     *nats.Conn
+	guard  *guard // nil without a pin
 	js     jetstream.JetStream
 	syncer Syncer
 	space  Space
@@ -130,7 +133,7 @@ func Connect(cfg Config) (*Bus, error) {
 	if err != nil {
 		return nil, err
 	}
-	nc, err := Reach(cfg.URL, opts...)
+	nc, guard, err := cfg.Pin.reach(cfg, opts)
 	if err != nil {
 		return nil, &ConnectError{redact.URL(cfg.URL), redact.Error(err)}
 	}
@@ -142,6 +145,7 @@ func Connect(cfg Config) (*Bus, error) {
 	}
 	b := &Bus{
 		nc:        nc,
+		guard:     guard,
 		syncer:    cfg.Syncer,
 		dial:      cfg.Dial,
 		key:       cfg.Key,

@@ -56,6 +56,22 @@ func (b *Bus) otherServers(ctx context.Context, stream string) ([]*jetstream.Pee
 	return nil, nil
 }
 
+// Servers returns the names of the connection's server and of the servers that keep a stream. A name may be repeated.
+func (b *Bus) Servers(ctx context.Context, stream string) ([]string, error) {
+	s, err := b.js.Stream(ctx, stream)
+	if err != nil {
+		return nil, fmt.Errorf("look at stream %s: %w", stream, streamError(err))
+	}
+	names := []string{b.nc.ConnectedServerName()}
+	if cluster := s.CachedInfo().Cluster; cluster != nil && cluster.Name != "" {
+		names = append(names, cluster.Leader)
+		for _, other := range cluster.Replicas {
+			names = append(names, other.Name)
+		}
+	}
+	return slices.DeleteFunc(names, func(name string) bool { return name == "" }), nil
+}
+
 // LacksServer reports whether the site's cluster is known to be unable to create streams. running is how many of the
 // site's nodes run. The cluster can place a new stream on a server that is down only if its leader has seen that server
 // run. So LacksServer is true if a node is down and the cluster lists an offline server that it has never seen. It

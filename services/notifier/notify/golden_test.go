@@ -108,6 +108,12 @@ func siteExamples() examples {
 	return examples{
 		condition.QuorumLost:      func(e *example) { e.Map.Site.NoQuorum = true },
 		condition.MonitoringBlind: func(e *example) { e.failure = errors.New("the policy service does not answer") },
+		condition.GuestbookDamaged: func(e *example) {
+			e.Details.Access = []api.AccessReport{{Node: "east", Damaged: "/var/lib/tidemark/east.guests is damaged"}}
+		},
+		condition.GateDown: func(e *example) {
+			e.Details.Access = []api.AccessReport{{Node: "east", NeedGates: []string{"n1"}}}
+		},
 		condition.SiteRestored: func(e *example) {
 			e.Details.Access = []api.AccessReport{{Node: "east", Restored: true, Changes: make([]api.AccessChange, 2)}}
 		},

@@ -27,6 +27,7 @@ import (
 	"tidemark/internal/base/privatefile"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/daemon/restoreguard"
 	"tidemark/internal/daemon/usersync"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
@@ -87,7 +88,8 @@ images), driver (also manages them), drill (runs drills) or gate (this command w
 
 With --follow FILE the command also reads the peers, tokens and invited keys from the
 running site, and keeps FILE up to date until SIGTERM. After each change it reloads
-the NATS server whose process ID is in the --reload file.`,
+the NATS server whose process ID is in the --reload file. Its guestbook, which keeps
+revoked keys out after a restore, is FILE.guests.`,
 	}
 	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
 		users, err := listedUsers(c, site, args[0])
@@ -175,10 +177,12 @@ func newAccessCompare(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "compare", Short: "Show how a restored backup changed access to the site", Args: takes(0, 0),
 		Long: `Restoring a backup also restores the peers, tokens and keys that were removed
-after it was taken. Each process that runs the policy service records which users have
-access in a file beside its data folder, and detects a restore when it starts.
-This command shows the differences and how to undo them. --accept confirms the
-current state.`,
+after it was taken, and so may 'tidemark mend'. The site's guestbook notices that, and
+keeps them out. This command lists them, and says how to remove them again.
+
+--accept admits all that are still listed, and ends the alarm. It needs the built-in
+operator's key, or with an external NATS server that of an operator in its list of
+users. An invited key cannot accept.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
 			b, err := s.Connect()
 			if err != nil {
@@ -189,6 +193,10 @@ current state.`,
 				request = api.AccessAccept
 			}
 			all, err := request.Call(ctx, b.Conn(), api.Nothing{})
+			if accept && fault.CodeOf(err) == fault.Denied {
+				return fault.New(fault.Denied, "only the site's built-in operator may accept: run this at the site's host with --creds DATA/operator.nk, "+
+					"or with an external NATS server give the key of an operator in its list of users")
+			}
 			if err != nil {
 				return err
 			}
@@ -198,21 +206,28 @@ current state.`,
 			return c.Show(term.List(all), func(t *term.Table) { accessRows(t, all) })
 		}),
 	}
-	cmd.Flags().BoolVar(&accept, "accept", false, "accept the current peers, tokens and keys")
+	cmd.Flags().BoolVar(&accept, "accept", false, "admit the peers, tokens and keys that are kept out, and end the alarm")
 	return cmd
 }
 
 // accessRows prints, for each node, how the restore of a backup has changed the peers, tokens and keys that may use the
 // site, and how to undo each change. If no node has detected a restore, it prints only that.
 func accessRows(t *term.Table, all []api.AccessReport) {
-	if !slices.ContainsFunc(all, func(g api.AccessReport) bool { return g.Restored }) {
+	if !slices.ContainsFunc(all, func(g api.AccessReport) bool { return g.Restored || g.Damaged != "" }) {
 		t.Row("the site is not older than it was")
 		return
 	}
 	t.Row("NODE", "WHO", "NAME", "POOL", "IS", "DO")
 	for _, g := range all {
 		for _, change := range g.Changes {
-			t.Row(g.Node, change.Kind, change.Name, change.Pool, change.Change, change.Do)
+			is := change.Change
+			if change.KeptOut {
+				is += ", kept out"
+			}
+			t.Row(g.Node, change.Kind, change.Name, change.Pool, is, change.Do)
+		}
+		if g.Damaged != "" {
+			t.Row(g.Node, "-", "-", "-", "not known: "+g.Damaged, "check the keys and peers, then: tidemark access compare --accept")
 		}
 		if g.Restored && len(g.Changes) == 0 {
 			t.Row(g.Node, "-", "-", "-", "the same as before", "tidemark access compare --accept")
@@ -240,8 +255,14 @@ func (u *usersUpdater) run(ctx context.Context, c *cli, own []grants.User) error
 	if err != nil {
 		return err
 	}
-	credentials := bus.Config{Name: "tidemark gate", URL: to.URL(), Creds: to.Creds, CA: to.CA, Log: u.log, PeerUser: true}
+	guestbook := u.file + ".guests"
+	pin := bus.PinTo(restoreguard.SiteOf(guestbook))
+	pin.ReadsPools = true
+	credentials := bus.Config{Name: "tidemark gate", URL: to.URL(), Creds: to.Creds, CA: to.CA, Pin: pin, Log: u.log, PeerUser: true}
 	b, err := admin.ConnectRetry(ctx, credentials, c.timeout)
+	if errors.Is(err, bus.ErrOtherSite) {
+		return fmt.Errorf("%w; if the site was made anew, remove %s", err, guestbook)
+	}
 	if err != nil {
 		return err
 	}
@@ -249,7 +270,21 @@ func (u *usersUpdater) run(ctx context.Context, c *cli, own []grants.User) error
 	if err := awaitStreams(ctx, b, u.log, events.StreamPools, events.StreamDirectories); err != nil || ctx.Err() != nil {
 		return err
 	}
-	return usersync.Run(ctx, b, u, u.site, own, u.log)
+	site := b.Site()
+	for ; site.UUID == ""; site = b.Site() { // the site's first process records it after it has created the streams
+		if !wait.Sleep(ctx, admin.RetryDelay) {
+			return nil
+		}
+	}
+	if site.Name != u.site {
+		return fault.New(fault.Usage, "NATS at %s is that of site %s, and --site is %s", redact.URL(to.URL()), site.Name, u.site)
+	}
+
+	permitted := b.ServeIdentity(ctx, site)
+	book := restoreguard.New(restoreguard.Config{
+		Bus: b, Log: u.log, File: guestbook, Site: site.UUID, Name: site.Name, Node: "gate", Shares: permitted, Gate: true,
+	})
+	return usersync.RunGate(ctx, usersync.Config{Bus: b, Log: u.log, Site: u.site, Own: own, Guestbook: book}, u, permitted)
 }
 
 // awaitStreams waits until the streams exist or ctx ends. The site's first process creates them.

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/cmd/tidemark/internal/server"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/device"
 	"tidemark/internal/stream/bus"
@@ -70,6 +71,7 @@ type siteConnection struct {
 	cli *cli
 	mu  sync.Mutex
 	bus *bus.Bus
+	pin bus.Pin // of all its connections
 }
 
 // connect returns the site for the Docker plugin's requests. It opens a connection if there is none yet, or if the last
@@ -78,7 +80,9 @@ func (s *siteConnection) connect() (_ *volume.Site, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.bus == nil || s.bus.Conn().IsClosed() {
-		if s.bus, err = s.cli.client().Connect(); err != nil {
+		cfg := s.cli.clientConfig()
+		cfg.Pin = &s.pin
+		if s.bus, err = admin.New(cfg).Connect(); err != nil {
 			return nil, err
 		}
 	}

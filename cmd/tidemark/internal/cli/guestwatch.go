@@ -80,6 +80,6 @@ func (c *cli) gatewaySites() ([]admin.Config, error) {
 	}
 	sites, err := settings.cfg.Sites()
 	return lists.Map(sites, func(s gateway.Site) admin.Config {
-		return admin.Config{URL: s.URL, Creds: s.Creds, CA: s.CA, Options: s.Options, Timeouts: c.timeouts.Timeouts}
+		return admin.Config{URL: s.URL, Creds: s.Creds, CA: s.CA, Pin: s.Pin, Options: s.Options, Timeouts: c.timeouts.Timeouts}
 	}), err
 }

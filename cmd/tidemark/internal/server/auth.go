@@ -8,11 +8,11 @@ import (
 	"io/fs"
 	"log/slog"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -26,7 +26,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/privatefile"
 	"tidemark/internal/base/textfile"
-	"tidemark/internal/daemon/restoreguard"
 	"tidemark/internal/daemon/usersync"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
@@ -109,6 +108,10 @@ type credentials struct {
 	// proposed names the keys that are only in memory, because the other nodes of the cluster may have them already.
 	proposed  map[string]bool
 	authority *certificate.Authority // nil unless it has signed natsTLS
+	// replaced are the public keys that the site's own users have had before, and renewed those of them that a restore
+	// had brought back.
+	replaced []string
+	renewed  []api.Principal
 }
 
 // readCredentials reads the files that the flags name. It creates nothing.
@@ -137,10 +140,14 @@ func openCredentials(cfg *Config) (c credentials, err error) {
 		return c, err
 	}
 	c.proposed = map[string]bool{}
+	c.dialer.Pins = new(sync.Map)
 	if c.dialer.Key, err = c.openSiteKey(cfg); err != nil {
 		return c, err
 	}
 	if cfg.requiresAuth() {
+		if err := c.dropReplacedKeys(cfg); err != nil {
+			return c, err
+		}
 		c.own = map[string]*keys.Key{}
 		for _, name := range ownUsers() {
 			if c.own[name], err = c.openKey(cfg, name, cfg.cluster.listen != ""); err != nil {
@@ -225,7 +232,8 @@ func (p *process) syncUsers(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return usersync.RunEmbedded(ctx, p.bus, p.nats, p.node.Site.Name, p.node.Name, own, p.log.With("part", "gate"))
+	cfg := usersync.Config{Bus: p.bus, Log: p.log.With("part", "gate"), Site: p.node.Site.Name, Own: own, Guestbook: p.guestbook}
+	return usersync.RunEmbedded(ctx, cfg, p.nats, p.node.Name)
 }
 
 // ownUsers returns the users whose keys are in the data folder.
@@ -312,6 +320,11 @@ func (p *process) adoptSiteKeys(ctx context.Context) error {
 		switch {
 		case err != nil:
 			return fmt.Errorf("key of %s at node %s: %w", name, ring.Node, err)
+		case name != siteKey && slices.Contains(p.creds.replaced, key.Public()): // that node has a restored key
+			key = own
+			if seed, err = own.Seed(); err != nil {
+				return fmt.Errorf("key of %s: %w", name, err)
+			}
 		case p.creds.proposed[name]: // this node's key has no file yet, so the site's key replaces it
 		case key.Public() == own.Public():
 			continue
@@ -360,6 +373,7 @@ func (p *process) storeProposedKeys() error {
 // The check uses a connection of its own, whose denials are not logged.
 func (p *process) checkPermissions(ctx context.Context, cfg bus.Config) error {
 	cfg.Log = slog.New(slog.DiscardHandler)
+	cfg.Pin = nil // its question, if denied, would hide the denials that are looked for
 	b, err := admin.ConnectRetry(ctx, cfg, p.cfg.ConnectTimeout)
 	if err != nil {
 		return err
@@ -458,60 +472,6 @@ func peerWithAuth(ctx context.Context, b *bus.Bus) (string, error) {
 		return site, nil
 	}
 	return "", nil
-}
-
-// defaultGuestbook is the environment variable with which the systemd units propose a location for the guestbook (see
-// package restoreguard) outside the data volume. Unlike the flag's own variable, it yields to a configuration file and
-// to a guestbook that already exists next to the data folder.
-const defaultGuestbook = "TIDEMARK_DEFAULT_GUESTBOOK"
-
-// guestbookFile returns the path of the guestbook, the file that records the site's users so that a restored backup can
-// be detected. The path is that of --guestbook, or else DATA.guests next to the data folder. If DATA.guests does not
-// exist, the path in the variable [defaultGuestbook] is used instead, provided that its folder exists.
-func (cfg *Config) guestbookFile() (string, error) {
-	data, err := filepath.Abs(cfg.data) // so that "." also has a name
-	if err != nil {
-		return "", fmt.Errorf("find a place beside the data folder: %w", err)
-	}
-	file := data + ".guests"
-	if offered := os.Getenv(defaultGuestbook); offered != "" {
-		_, besideDataErr := os.Stat(file)
-		_, offeredFolderErr := os.Stat(filepath.Dir(offered))
-		if offeredFolderErr == nil && besideDataErr != nil {
-			file = offered
-		}
-	}
-	return cmp.Or(cfg.auth.guestbook, file), nil
-}
-
-// runRestoreGuard records the site's users in the guestbook, and answers `access compare`, until ctx ends. The
-// guestbook is a file outside the data folder, so a comparison with it reveals that the data folder was restored from a
-// backup.
-func (p *process) runRestoreGuard(ctx context.Context) error {
-	own := map[string]string{restoreguard.SiteKey: p.creds.dialer.Public()}
-	for name, key := range p.creds.own {
-		own[name] = key.Public()
-	}
-	file, err := p.cfg.guestbookFile()
-	if err != nil {
-		return err
-	}
-	cfg := restoreguard.Config{
-		Bus: p.bus, Log: p.log.With("part", "guestbook"), File: file, Fallback: filepath.Join(p.cfg.data, "guests"),
-		Site: p.node.Site.UUID, Name: p.node.Site.Name, Node: p.node.Name, Own: own,
-	}
-	guard, err := restoreguard.New(cfg)
-	if err != nil {
-		cfg.Log.Error("the guestbook cannot be read: a restored backup will not be detected", "error", err)
-		<-ctx.Done()
-		return nil
-	}
-	stop, err := rpc.Serve(ctx, p.bus.Conn(), cfg.Log, guard.Handlers()...)
-	if err != nil {
-		return fmt.Errorf("answer requests about guests: %w", err)
-	}
-	defer stop()
-	return guard.Run(ctx)
 }
 
 // tlsFlags configure TLS for one listener: nbd, nats or http.

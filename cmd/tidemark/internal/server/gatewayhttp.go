@@ -102,6 +102,8 @@ func checkNoneRefused(sites []gateway.SiteStatus, showURLs bool) error {
 			problems = append(problems, name+" refuses the gateway's key")
 		case gateway.CertificateRefused:
 			problems = append(problems, "the certificate of "+name+" is refused")
+		case gateway.OtherSite:
+			problems = append(problems, "another site answers in place of "+name)
 		default:
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/gateway"
 	"tidemark/internal/proto/detour"
+	"tidemark/internal/stream/bus"
 )
 
 // siteFlags name the sites of a gateway: by contexts, or by URLs with their keys and authorities.
@@ -109,6 +110,9 @@ func sitesOfContexts(names []string) (all []gateway.Site, _ error) {
 			return nil, fault.New(fault.Usage, "--context %s has a monitor's key, which cannot open images: get a token with `tidemark access invite gateway`", name)
 		}
 		site := gatewaySite(c.URL(), c.Creds, c.CA)
+		if c.Creds == "" { // a key names its site, and may be replaced by that of a new one
+			site.Pin = bus.PinTo(c.SiteUUID)
+		}
 		if _, err := checkSite(site); err != nil {
 			return nil, fault.New(fault.Usage, "--context %s: %w", name, err)
 		}

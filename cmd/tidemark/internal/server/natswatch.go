@@ -63,10 +63,15 @@ func (p *process) checkServers(ctx context.Context, names map[string]string) []a
 	if nc.ConnectedServerId() != use.server { // the server has restarted meanwhile, with a new id
 		use.server = ""
 	}
+	var running []string
 	for i, m := range all {
+		if m.err == nil && use.cluster != "" && m.Cluster.Name == use.cluster {
+			running = append(running, m.ServerName)
+		}
 		names[m.url] = cmp.Or(m.ServerName, names[m.url])
 		all[i].ServerName = names[m.url]
 	}
+	p.monitored.Store(&running)
 	return append(serverFaults(all, use), p.cfg.checkLinks(ctx, all, use.cluster)...)
 }
 

@@ -17,6 +17,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -31,8 +32,10 @@ import (
 	"tidemark/internal/cluster/earlier"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/daemon/memorylimit"
+	"tidemark/internal/daemon/restoreguard"
 	"tidemark/internal/daemon/telemetry"
 	"tidemark/internal/feature/backup"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/detour"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
@@ -105,6 +108,11 @@ type process struct {
 
 	evidence site.Evidence // what that folder records about its site
 
+	guestbook    *restoreguard.Guard      // nil if the process needs none
+	permitted    <-chan struct{}          // closed once NATS gives the process the permissions of this release
+	stopIdentity func()                   // stops telling which site this is
+	monitored    atomic.Pointer[[]string] // the names of the external NATS servers that answer at --nats-monitor
+
 	repositories *backup.Repositories
 
 	services  []namedService
@@ -147,7 +155,8 @@ func serve(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) err
 	defer func() { p.locks.release() }()
 
 	steps := []func(context.Context) error{
-		p.checkMounted, p.open, p.serveNBD, p.examine, p.startNATS, p.awaitSite, p.awaitCluster, p.connect, p.join, p.createServices,
+		p.checkMounted, p.open, p.serveNBD, p.examine, p.startNATS, p.awaitSite, p.awaitCluster, p.connect, p.join, p.openGuestbook,
+		p.createServices,
 	}
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
@@ -270,6 +279,7 @@ func (p *process) connect(ctx context.Context) error {
 		cfg.Options = append(cfg.Options, p.nats.InProcess())
 	} else {
 		cfg.Options = append(cfg.Options, detour.Allow(bus.ProbeLeader))
+		cfg.Pin = &bus.Pin{ReadsPools: true}
 	}
 	b, err := admin.ConnectRetry(ctx, cfg, p.cfg.ConnectTimeout)
 	if err != nil {
@@ -279,6 +289,10 @@ func (p *process) connect(ctx context.Context) error {
 	p.undo = append(p.undo, b.Close)
 
 	if p.nats == nil {
+		// A server that does not tell its site may have none yet, or have lost it. join finds out which.
+		if err := p.evidence.Refuse(p.streamsLocation(), b.Site()); err != nil {
+			return err
+		}
 		go detour.Keep(ctx, b.Conn())
 		if err := p.checkPermissions(ctx, cfg); err != nil {
 			return err
@@ -363,6 +377,10 @@ func (p *process) join(ctx context.Context) error {
 		}
 	}
 
+	if pin := p.bus.Pin(); pin != nil {
+		pin.Set(api.Identity{UUID: identity.UUID, Name: identity.Name})
+	}
+
 	incarnation, err := site.NewID()
 	if err != nil {
 		return err
@@ -411,8 +429,8 @@ func (p *process) actors(out io.Writer) []actor {
 		actors = append(actors, actor{"certificates", p.watchCertificates, p.cfg.Timeouts.OtherStop})
 	}
 	actors = append(actors, actor{"checks of NATS", p.watchNATS, p.cfg.Timeouts.OtherStop})
-	if p.cfg.serves(servicePolicy) {
-		actors = append(actors, actor{"guestbook", p.runRestoreGuard, p.cfg.Timeouts.OtherStop})
+	if p.guestbook != nil {
+		actors = append(actors, actor{"guestbook", p.keepGuestbook, p.cfg.Timeouts.OtherStop})
 	}
 	if p.nats != nil && p.cfg.requiresAuth() {
 		actors = append(actors, actor{"gate", p.syncUsers, p.cfg.Timeouts.OtherStop})
@@ -420,6 +438,7 @@ func (p *process) actors(out io.Writer) []actor {
 	if p.nats != nil {
 		actors = append(actors, actor{"answers about the log", atEnd(p.stopLogRequests), p.cfg.Timeouts.OtherStop})
 	}
+	actors = append(actors, actor{"identity", atEnd(p.stopIdentity), p.cfg.Timeouts.OtherStop})
 	actors = append(actors, actor{"bus", atEnd(p.bus.Close), p.cfg.Timeouts.OtherStop})
 	if p.cfg.public.configured() {
 		actors = append(actors, actor{"further listeners", atEnd(p.closeListeners), p.cfg.Timeouts.OtherStop})

@@ -548,12 +548,13 @@ func (c *Pairing) dialWithToken(ctx context.Context, token bootstrap) (*nats.Con
 		nats.Name("tidemark join"), nats.Timeout(c.timeouts.Dial), nats.NoReconnect(), nats.RetryOnFailedConnect(false))
 
 	// The site's NATS server may learn of a new token a little late, so a refusal is retried.
-	nc, err := peers.Reach(token.URL, options...)
+	pin := c.dialer.Pin(events.PeerAdded{Peer: token.UUID})
+	nc, err := peers.Reach(pin, token.URL, options...)
 	for began := time.Now(); errors.Is(err, nats.ErrAuthorization) && time.Since(began) < c.timeouts.NewToken; {
 		if !wait.Sleep(ctx, tokenRetryDelay) {
 			return nil, ctx.Err()
 		}
-		nc, err = peers.Reach(token.URL, options...)
+		nc, err = peers.Reach(pin, token.URL, options...)
 	}
 
 	if token.Authority != "" && errors.As(err, new(*tls.CertificateVerificationError)) {

@@ -61,7 +61,7 @@ func (c *Client) connect(peer events.PeerAdded, name string) (*nats.Conn, error)
 	}
 	options = append(options, peers.Detours(peer)...)
 	options = append(options, nats.Name(name), nats.Timeout(c.timeouts.Request), nats.NoReconnect())
-	nc, err := peers.Reach(url, options...)
+	nc, err := peers.Reach(c.dialer.Pin(peer), url, options...)
 	if err != nil {
 		refused := peers.ClassifyDialError(err, "the key of this site")
 		return nil, fault.New(refused.Code, "%s: %s", redact.URL(peer.URL), peers.Cause(refused))
