@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"net"
 	"os"
+	"runtime"
 	"syscall"
 	"testing"
 )
@@ -32,4 +33,19 @@ func Dialer(t testing.TB) *net.Dialer {
 		controlErr := raw.Control(func(fd uintptr) { err = syscall.Fchown(int(fd), ID, ID) })
 		return cmp.Or(controlErr, err)
 	}}
+}
+
+// Accept accepts a connection as the other user.
+func Accept(t testing.TB, l net.Listener) net.Conn {
+	t.Helper()
+	Need(t)
+	runtime.LockOSThread() // a new socket belongs to the file system user of its thread
+	defer runtime.UnlockOSThread()
+	_ = syscall.Setfsuid(ID) // the call reports no failure
+	defer func() { _ = syscall.Setfsuid(0) }()
+	conn, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return conn
 }

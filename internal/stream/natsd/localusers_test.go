@@ -1,6 +1,7 @@
 package natsd
 
 import (
+	"bufio"
 	"errors"
 	"fmt"
 	"io"
@@ -84,7 +85,44 @@ func TestOwnUserNeedsNoCredentials(t *testing.T) {
 	if nc.AuthRequired() {
 		t.Error("the server says that it requires credentials")
 	}
+	strict := s.cfg
+	strict.LocalUsers.Except = func(net.Conn) error { return errors.New("it is a qemu") }
+	other := must(run(t.Context(), strict))(t)
+	t.Cleanup(other.Stop)
+	if _, err := nats.Connect(other.URL()); !strings.Contains(fmt.Sprint(err), "it is a qemu") {
+		t.Errorf("an excepted client: %v", err)
+	}
 	if _, err := nats.Connect(s.URL(), nats.UserInfo("a", "b")); !errors.Is(err, nats.ErrAuthorization) {
 		t.Errorf("with the credentials of another server: %v", err)
+	}
+}
+
+// Another user listens at the address of a stopped node, and the node that runs dials it.
+func TestOtherUsersListenerGetsNoRoute(t *testing.T) {
+	t.Parallel()
+	otheruser.Need(t)
+	for _, admitted := range []bool{false, true} {
+		l := must(net.Listen("tcp", "127.0.0.1:0"))(t)
+		defer l.Close()
+		cfg := Config{
+			Name: "n1", Dir: t.TempDir(), Listen: "127.0.0.1:0", Log: slog.New(slog.DiscardHandler), noJetStream: true,
+			Cluster: &Cluster{Name: "east", Listen: must(freeport.Reserve(t.Context()))(t), Routes: []string{l.Addr().String()}},
+		}
+		if admitted {
+			cfg.LocalUsers.Groups = []user.Group{{Gid: otheruser.Group}}
+		}
+		t.Cleanup(must(run(t.Context(), cfg))(t).Stop)
+
+		var heard string
+		for range 2 { // it dials again if this test is late
+			conn := otheruser.Accept(t, l)
+			defer conn.Close()
+			if heard, _ = bufio.NewReader(conn).ReadString(' '); heard != "" {
+				break
+			}
+		}
+		if (heard == "CONNECT ") != admitted {
+			t.Errorf("admitted: %t; the listener hears %q", admitted, heard)
+		}
 	}
 }

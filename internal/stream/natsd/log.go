@@ -139,7 +139,7 @@ func (l *limitLog) takeLogSlot(why string) bool {
 // does not run.
 func startProtected(srv *server.Server, cfg Config) error {
 	watch := &storeWatch{serverLog: newServerLog(cfg), server: srv}
-	srv.SetLoggerV2(watch, false, false, false)
+	setLogger(srv, cfg, watch)
 	return cfg.store().Protect(func() (bool, error) {
 		srv.Start()
 		return srv.JetStreamEnabled(), watch.endOpening()

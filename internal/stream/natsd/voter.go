@@ -267,7 +267,7 @@ func startServer(srv *server.Server, cfg Config, opts *server.Options) error {
 	if !cfg.withheld {
 		return startProtected(srv, cfg)
 	}
-	srv.SetLoggerV2(newServerLog(cfg), false, false, false)
+	setLogger(srv, cfg, newServerLog(cfg))
 	opts.JetStream = false
 	srv.Start()
 	opts.JetStream = true

@@ -2,6 +2,7 @@ package jsfile
 
 import (
 	"regexp"
+	"strconv"
 	"strings"
 	"syscall"
 )
@@ -31,6 +32,17 @@ func FailedToLoadBlock(format string) bool { return strings.Contains(format, "lo
 // RefusedClient reports whether a line of the log means that a client was not admitted.
 func RefusedClient(line string) bool {
 	return strings.Contains(line, "authentication error") || strings.Contains(line, "TLS handshake error")
+}
+
+// DialedRoute recognises the format of the debug line about a route that the server has just dialed, and returns its id.
+func DialedRoute(format string) (id uint64, ok bool) {
+	route, ok := strings.CutSuffix(format, " - Route connect msg sent")
+	if !ok {
+		return 0, false
+	}
+	_, number, _ := strings.Cut(route, " - rid:")
+	id, err := strconv.ParseUint(number, 10, 64)
+	return id, err == nil
 }
 
 var portOrID = regexp.MustCompile(`:\d+( |->|: )`)

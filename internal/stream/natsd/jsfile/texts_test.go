@@ -35,6 +35,7 @@ func TestServerHasTheTexts(t *testing.T) {
 	}
 	denied := func(line string) bool { subject, ok := DeniedSubject(errors.New(line)); return ok && subject == "a.b" }
 	anonymous := func(line string) bool { return WithoutConnection(line+" ") == "host- cid" }
+	dialed := func(line string) bool { id, ok := DialedRoute("host:1 - rid:7 - " + line); return ok && id == 7 }
 	full := syscall.ENOSPC
 	for _, c := range []struct {
 		recognises         func(string) bool
@@ -56,6 +57,7 @@ func TestServerHasTheTexts(t *testing.T) {
 		{RefusedClient, "client.go", "logf(", "TLS handshake error: %v%s", nil},
 		{anonymous, "client.go", "Sprintf(", "%s - cid:%d", []any{"host:4711", 7}},
 		{denied, "client.go", "Sprintf(", "Permissions Violation for Publish to %q", []any{"a.b"}},
+		{dialed, "route.go", "Debugf(", "Route connect msg sent", nil},
 		{AwaitsRoutes, "raft.go", "Warnf(", "Waiting for routing to be established...", nil},
 		{route("does not answer"), "route.go", "connErrFmt = ", "Error trying to connect to route (attempt %v): %v", nil},
 		{route("another secret"), "client.go", "Errorf(", "TLS %s handshake error: %v%s", []any{"route", x509.UnknownAuthorityError{}, ""}},
