@@ -10,9 +10,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 
 	"github.com/prometheus/procfs"
 
@@ -314,6 +316,37 @@ func TestGrantEndsWithItsDomain(t *testing.T) {
 
 	must(t, h.NoteEnd(h.definition("web")))
 	h.expect(conn, "vms/shared/data", "refused")
+}
+
+func TestDiskStaysWritableBelowASnapshot(t *testing.T) {
+	h := newHypervisor(t)
+	web, conn := h.connect()
+	source := func(image string) string { return "<source protocol='nbd' name='vms/other/" + image + "'/>" }
+	backedBy := func(image, more string) string { return "<backingStore>" + source(image) + more + "</backingStore>" }
+	for _, chain := range []string{source("disk") + backedBy("base", ""), backedBy("disk", backedBy("base", ""))} {
+		status := fmt.Sprintf("<domstatus pid='%d'>%s</domstatus>", web.Process.Pid, definition("web", "", "<devices><disk>"+chain+"</disk></devices>"))
+		write(t, h.path(statusFolder, "web.xml"), status)
+		must(t, h.Note())
+	}
+	d, _, err := h.domainAt(conn)
+	must(t, err)
+	want := []disk{{Export: "vms/other/disk", TCP: true}, {Export: "vms/other/base", TCP: true, ReadOnly: true}}
+	if !slices.Equal(d.Disks, want) {
+		t.Errorf("%+v", d.Disks)
+	}
+}
+
+func TestFrozenWriterHoldsNoHookUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := Host{Root: t.TempDir()}
+		must(t, errors.Join(os.MkdirAll(h.path(statusFolder), 0o755), h.Note()))
+		frozen, err := os.Open(h.path(Folder))
+		must(t, errors.Join(err, lockWithin(frozen, 0)))
+		defer frozen.Close()
+		if err := h.Note(); !errors.Is(err, syscall.EWOULDBLOCK) {
+			t.Error(err)
+		}
+	})
 }
 
 func TestUnreadableNoteAdmitsNoClient(t *testing.T) {

@@ -26,6 +26,19 @@ type domain struct {
 // noted reports whether more than the domain's name and process are known.
 func (d domain) noted() bool { return d.UUID != "" }
 
+// after returns the domain with the rights that it keeps from an earlier description of the same run. An external snapshot
+// makes a disk a backing image, which qemu must be able to write again for a commit, also after it has reconnected.
+func (d domain) after(earlier domain) domain {
+	d.Disks = slices.Clone(d.Disks)
+	for i, k := range d.Disks {
+		k.ReadOnly = false
+		if d.UUID == earlier.UUID && slices.Contains(earlier.Disks, k) {
+			d.Disks[i] = k
+		}
+	}
+	return d
+}
+
 // disk is an NBD export in a domain's definition.
 type disk struct {
 	Export   string `json:"export"`

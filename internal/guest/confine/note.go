@@ -97,7 +97,7 @@ func (h *Host) refresh(n *note) error {
 		switch {
 		case err == nil:
 			parsed[name] = status
-			d = status
+			d = status.after(d)
 		case !errors.Is(err, fs.ErrNotExist) && d.Process.ID == 0:
 			d.Name = name
 			d.Process.ID = h.readPidFile(name)
@@ -197,7 +197,7 @@ func (h *Host) update(change func(note)) error {
 		return err
 	}
 	defer lock.Close()
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
+	if err := lockWithin(lock, lockTimeout); err != nil {
 		return err
 	}
 
@@ -213,6 +213,21 @@ func (h *Host) update(change func(note)) error {
 		}
 	}
 	return errors.Join(err, h.store(n, old))
+}
+
+// lockTimeout bounds the wait for another writer of the note. libvirt waits for its hook meanwhile.
+const lockTimeout = 2 * time.Second
+
+func lockWithin(file *os.File, timeout time.Duration) error {
+	for deadline := time.Now().Add(timeout); ; time.Sleep(timeout / 200) {
+		err := syscall.Flock(int(file.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+		if err == nil {
+			return nil
+		}
+		if !errors.Is(err, syscall.EWOULDBLOCK) || time.Now().After(deadline) {
+			return &fs.PathError{Op: "lock", Path: file.Name(), Err: err}
+		}
+	}
 }
 
 // store writes the note, unless the file has its text already, which is old. An empty note has no file.
