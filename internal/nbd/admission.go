@@ -4,20 +4,25 @@ import (
 	"container/list"
 	"context"
 	"errors"
+	"fmt"
 	"net"
+	"strings"
 	"sync"
 	"time"
 
 	"tidemark/internal/base/memory"
+	"tidemark/internal/base/sockpeer"
 	"tidemark/internal/nbd/wire"
 )
 
 // Limits bounds the resources that clients can use. A zero field means its default.
 type Limits struct {
 	// Connections limits the concurrent sessions over all listeners. Any further client is refused at the end of its
-	// handshake. Default 8192: far more than a host has disks.
+	// handshake, and so is one that would exceed its share ([exceedsShare]). Default 8192: far more than a host
+	// has disks.
 	Connections int
-	// Handshakes limits the concurrent handshakes. A further connection evicts the oldest of them. Default 32.
+	// Handshakes limits the concurrent handshakes. A further connection evicts one of them. Default 1024: all guests
+	// of a machine may connect at once.
 	Handshakes int
 	// HandshakeTimeout is how long a handshake may take. Default 10 s.
 	HandshakeTimeout time.Duration
@@ -37,14 +42,14 @@ type Limits struct {
 	ReadsPerConn int
 	// PayloadMax is the largest READ and WRITE, in bytes: 1 MiB to 1 GiB. Default 32 MiB.
 	PayloadMax int
-	// StallTimeout is how long a partly received request, or a reply, may make no progress. It restarts with each MiB of
-	// data. Default 60 s.
+	// StallTimeout is how long a MiB of a WRITE may take to arrive, if that WRITE keeps memory that others need because
+	// the spool has failed. Otherwise a client may pause for any time. Default 60 s.
 	StallTimeout time.Duration
 	// DrainTimeout is how long the requests in flight may take when a session ends, and
 	// again how long the device may take to close. Default 30 s.
 	DrainTimeout time.Duration
 
-	exemptBytes, largeSockets int // see the constants
+	exemptBytes, largeSockets, descriptors int // see the constants
 }
 
 // ConnectionsDefault is the default of [Limits.Connections].
@@ -58,7 +63,7 @@ const (
 // withDefaults returns l with defaults for zero fields and impossible values corrected.
 func (l Limits) withDefaults() Limits {
 	l.Connections = positiveOr(l.Connections, ConnectionsDefault)
-	l.Handshakes = positiveOr(l.Handshakes, 32)
+	l.Handshakes = positiveOr(l.Handshakes, 1024)
 	l.HandshakeTimeout = positiveOr(l.HandshakeTimeout, 10*time.Second)
 	l.OptionBytes = positiveOr(l.OptionBytes, 64<<10)
 	l.RequestsPerConn = positiveOr(l.RequestsPerConn, 128)
@@ -70,6 +75,7 @@ func (l Limits) withDefaults() Limits {
 	l.DrainTimeout = positiveOr(l.DrainTimeout, 30*time.Second)
 	l.exemptBytes = exemptBytes
 	l.largeSockets = largeSocketsMax
+	l.descriptors = maxDescriptors
 
 	// Each of these limits must have room for the one before it.
 	l.PayloadMax = min(max(l.PayloadMax, payloadMin), payloadCeiling)
@@ -95,10 +101,12 @@ const stuckConnections = 8
 // of its connection.
 func (l Limits) within(b memory.Budget) Limits {
 	l.Connections = memory.Cap(l.Connections, b.Connections)
+	l.Handshakes = memory.Cap(l.Handshakes, b.Connections)
 	l.BytesTotal = max(memory.Cap(l.BytesTotal, b.Requests), memoryFor(l.PayloadMax))
 	l.BytesPerConn = memory.Cap(l.BytesPerConn, b.Requests/stuckConnections)
 	l.exemptBytes = memory.Cap(l.exemptBytes, b.Exempt)
 	l.largeSockets = memory.Cap(l.largeSockets, b.LargeSockets)
+	l.descriptors = memory.Cap(l.descriptors, b.Exempt/4)
 	return l
 }
 
@@ -106,15 +114,55 @@ func (l Limits) within(b memory.Budget) Limits {
 var errEvicted = errors.New("the connection was evicted for a newer one")
 
 // closingMax limits the evicted connections that have not ended yet. Most end within microseconds, but those that wait
-// for a device take longer and must not pile up.
+// for a device take longer and must not pile up. Beyond it, the origin with the most handshakes is refused, and
+// beyond twice as many everybody.
 const closingMax = 256
 
-// errFull means that the limit of sessions is reached.
-var errFull = errors.New("too many NBD connections are open")
+// errFull means that a session is refused because of the limit of sessions.
+var errFull = errors.New("no more are allowed (--nbd-max-connections)")
+
+// While any place is free, an export may have this many sessions, unless its directory has that many.
+const (
+	exportSessions    = 8
+	directorySessions = 64
+)
+
+// exceedsShare reports whether a further session is refused although places are free. ofExport and ofDirectory count
+// the sessions that its export and its directory have. A directory with many gets no more than stay free for the
+// others. Shares go by what is opened, because a client can use any number of processes and addresses.
+func exceedsShare(ofExport, ofDirectory, free int) bool {
+	hasMany := ofExport >= exportSessions || ofDirectory >= directorySessions
+	return hasMany && ofDirectory >= free
+}
+
+// directoryOf returns the part of an export's name before the image.
+func directoryOf(export string) string {
+	directory, _, _ := strings.CutLast(export, "/")
+	return directory
+}
+
+// originOf returns where a connection comes from: a host, or on a unix socket a process.
+func originOf(conn net.Conn) string {
+	if address, ok := conn.RemoteAddr().(*net.TCPAddr); ok {
+		return address.IP.String()
+	}
+	pid, _, _ := sockpeer.Of(conn) // all unknown processes count as one
+	return fmt.Sprint("process ", pid)
+}
+
+// tally counts by name, and keeps no entry for zero.
+type tally map[string]int
+
+func (t tally) add(name string, n int) {
+	t[name] += n
+	if t[name] == 0 {
+		delete(t, name)
+	}
+}
 
 // admission limits a server's sessions and handshakes. It never blocks: at the limit of handshakes it evicts the oldest
-// one. A working client finishes its handshake in milliseconds, so silent connections evict only each other. A client
-// can always get far enough to receive the refusal of its session.
+// one of the origin that has the most. So a flood of connections evicts only its own. A client can always get far
+// enough to receive the refusal of its session.
 type admission struct {
 	sessionsMax   int // limit of connections that have finished their handshake
 	handshakesMax int // limit of those that have not
@@ -123,51 +171,84 @@ type admission struct {
 	sessions   int        // connections in transmission
 	closing    int        // evicted connections that have not ended yet
 	handshakes list.List  // of *clientConn, oldest first
+
+	byOrigin              tally // handshakes
+	byExport, byDirectory tally // sessions
+}
+
+func newAdmission(l Limits) *admission {
+	return &admission{sessionsMax: l.Connections, handshakesMax: l.Handshakes, byOrigin: tally{}, byExport: tally{}, byDirectory: tally{}}
 }
 
 // clientConn is an accepted connection.
 type clientConn struct {
 	conn      net.Conn
+	origin    string
+	export    string             // of its session
 	cancel    context.CancelFunc // ends the context of the handshake
 	element   *list.Element      // in admission.handshakes, or nil
 	inSession bool
 	evicted   bool
 }
 
-// admit registers a new connection that begins its handshake. If too many handshakes are in progress, admit evicts the
-// oldest and returns it, and the caller must abort that connection. ok is false if c is refused, because too many
+// admit registers a new connection that begins its handshake. If too many handshakes are in progress, admit evicts one
+// and returns it, and the caller must abort that connection. ok is false if c is refused, because too many
 // evicted connections have not ended yet.
 func (a *admission) admit(c *clientConn) (evicted *clientConn, ok bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.closing >= closingMax {
-		return nil, false
-	}
 	if a.handshakes.Len() >= a.handshakesMax {
-		evicted = a.handshakes.Front().Value.(*clientConn) //nolint:errcheck // the list holds nothing else
+		evicted = a.oldestOfLargestOrigin()
+		if a.closing >= 2*closingMax || (a.closing >= closingMax && c.origin == evicted.origin) {
+			return nil, false
+		}
 		a.removeHandshake(evicted)
 		evicted.evicted = true
 		a.closing++
 	}
 	c.element = a.handshakes.PushBack(c)
+	a.byOrigin.add(c.origin, 1)
 	return evicted, true
 }
 
-// startSession counts c as a session at the end of its handshake. From then on it cannot be evicted. It returns
-// [errEvicted] if c is already evicted, and [errFull] at the limit of sessions.
-func (a *admission) startSession(c *clientConn) error {
+// oldestOfLargestOrigin returns the handshake to evict. The caller holds mu.
+func (a *admission) oldestOfLargestOrigin() (oldest *clientConn) {
+	most := 0
+	for e := a.handshakes.Front(); e != nil; e = e.Next() {
+		c := e.Value.(*clientConn) //nolint:errcheck // the list holds nothing else
+		if n := a.byOrigin[c.origin]; n > most {
+			oldest, most = c, n
+		}
+	}
+	return oldest
+}
+
+// startSession counts c as a session of an export, at the end of its handshake. From then on it cannot be evicted. It
+// returns [errEvicted] if c is already evicted. An error that wraps [errFull] is worded for the client.
+func (a *admission) startSession(c *clientConn, export string) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	switch {
+	directory := directoryOf(export)
+	switch free := a.sessionsMax - a.sessions; {
 	case c.evicted:
 		return errEvicted
-	case a.sessions >= a.sessionsMax:
-		return errFull
+	case free == 0:
+		return fmt.Errorf("%d connections are open, %w", a.sessions, errFull)
+	case exceedsShare(a.byExport[export], a.byDirectory[directory], free):
+		return fmt.Errorf("this directory has %d of %d connections, %w", a.byDirectory[directory], a.sessionsMax, errFull)
 	}
 	a.removeHandshake(c)
 	c.inSession = true
-	a.sessions++
+	c.export = export
+	a.countSession(c, 1)
 	return nil
+}
+
+// countSession adds n to the counts of sessions. The caller holds mu.
+func (a *admission) countSession(c *clientConn, n int) {
+	a.sessions += n
+	a.byExport.add(c.export, n)
+	a.byDirectory.add(directoryOf(c.export), n)
 }
 
 // isEvicted reports whether c was evicted.
@@ -186,7 +267,7 @@ func (a *admission) release(c *clientConn) {
 	case c.evicted:
 		a.closing--
 	case c.inSession:
-		a.sessions--
+		a.countSession(c, -1)
 	}
 }
 
@@ -194,6 +275,7 @@ func (a *admission) release(c *clientConn) {
 func (a *admission) removeHandshake(c *clientConn) {
 	if c.element != nil {
 		a.handshakes.Remove(c.element)
+		a.byOrigin.add(c.origin, -1)
 		c.element = nil
 	}
 }

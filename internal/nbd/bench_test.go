@@ -23,13 +23,15 @@ func BenchmarkRequests(b *testing.B) {
 	for _, cmd := range []wire.Command{wire.CmdWrite, wire.CmdRead} {
 		for _, depth := range []int{1, 32} {
 			name := map[wire.Command]string{wire.CmdWrite: "write", wire.CmdRead: "read"}[cmd]
-			b.Run(fmt.Sprintf("%s/4KiB/depth=%d", name, depth), func(b *testing.B) { benchRequests(b, cmd, depth) })
+			for _, block := range []uint64{4 << 10, 1 << 20} {
+				b.Run(fmt.Sprintf("%s/%dKiB/depth=%d", name, block>>10, depth), func(b *testing.B) { benchRequests(b, cmd, block, depth) })
+			}
 		}
 	}
 }
 
-func benchRequests(b *testing.B, cmd wire.Command, depth int) {
-	const block, size = 4096, 64 << 20
+func benchRequests(b *testing.B, cmd wire.Command, block uint64, depth int) {
+	const size = 64 << 20
 	dir, err := os.MkdirTemp("", "nbd")
 	if err != nil {
 		b.Fatal(err)
@@ -52,7 +54,7 @@ func benchRequests(b *testing.B, cmd wire.Command, depth int) {
 	}
 	defer func() { _ = c.Close(ctx) }()
 
-	b.SetBytes(block)
+	b.SetBytes(int64(block))
 	b.ReportAllocs()
 	var next atomic.Int64
 	var workers sync.WaitGroup

@@ -13,7 +13,7 @@ import (
 
 // tight are limits under which two requests of 32 MiB use up the budget.
 func tight() nbd.Limits {
-	return nbd.Limits{PayloadMax: 32 << 20, BytesPerConn: 32 << 20, BytesTotal: 64 << 20, DrainTimeout: time.Hour, StallTimeout: time.Hour}
+	return nbd.Limits{PayloadMax: 32 << 20, BytesPerConn: 32 << 20, BytesTotal: 64 << 20, DrainTimeout: time.Hour}
 }
 
 func largeDisk() *nbdtest.Disk {
@@ -185,12 +185,13 @@ func TestVanishedClientDoesNotWaitForTheBudget(t *testing.T) {
 func TestAbandonedRequestsGiveTheirBytesBack(t *testing.T) {
 	tier.Medium(t)
 	d := largeDisk()
-	l := tight()
-	l.StallTimeout = 500 * time.Millisecond
-	s := serve(t, l, d)
+	s := serve(t, tight(), d)
 	for range 3 { // replies that are never read, data that never arrives
-		s.simple(t).request(read(1, 32<<20), nil)
-		s.simple(t).request(write(1, 32<<20), make([]byte, 1000))
+		reader, writer := s.simple(t), s.simple(t)
+		reader.request(read(1, 32<<20), nil)
+		reader.recv(1)
+		writer.request(write(1, 32<<20), make([]byte, 1<<20))
+		_, _ = reader.conn.Close(), writer.conn.Close()
 	}
 	deadline := time.After(waitTimeout)
 	for closed := 0; closed < 6; {

@@ -24,8 +24,15 @@
 // The server checks every length from a client before it allocates, and allocates for a large WRITE as the data
 // arrives. At a connection's limit of requests or bytes in flight the reader stops reading, so that TCP pushes back. It
 // also stops at a large request while the budget of all connections (BytesTotal) is used up. If there are too many
-// handshakes, the server closes the oldest one, so accepting never blocks. A connection is dropped if a partly received
-// request or a reply makes no progress ([Limits.StallTimeout]). An idle connection may stay open indefinitely.
+// handshakes, the server closes one, so accepting never blocks. No directory can take all connections (admission.go).
+//
+// # Slow clients
+//
+// A client may be idle, or pause within a request or a reply, for any time. But while other requests wait for the
+// budget, it keeps its part of the budget only briefly (budget.go). The data of its WRITE then goes to a file until it is
+// complete (payload.go, spool.go). The data of its replies is dropped, and read again in pieces as it accepts them
+// (pieces.go). The requests that were waiting go on in the same two ways, so their wait does not grow with the number
+// of slow clients. If the file cannot be written, the WRITE keeps its memory, under [Limits.StallTimeout].
 //
 // # TLS
 //

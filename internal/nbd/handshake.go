@@ -21,7 +21,7 @@ var errAborted = errors.New("the client ended the handshake")
 type handshake struct {
 	server       *Server
 	conn         net.Conn
-	startSession func() error // called before the last answer; see [admission.startSession]
+	startSession func(export string) error // called before the last answer; see [admission.startSession]
 	noZeroes     bool
 	tlsAgreed    bool   // STARTTLS was agreed
 	tlsPending   bool   // TLS begins after the current answer
@@ -88,7 +88,7 @@ func (h *handshake) run(ctx context.Context) (_ *negotiated, err error) {
 
 		// If the server admits no further session, a refusal replaces the answers.
 		if result != nil {
-			if refused := h.startSession(); refused != nil {
+			if refused := h.startSession(result.info.Name); refused != nil {
 				h.dev = result.dev // so that it is closed
 				result = nil
 				if err := h.refuseFull(opt, refused); err != nil {
@@ -216,8 +216,7 @@ func (h *handshake) refuseFull(opt wire.Option, err error) error {
 	}
 	h.server.reportFull(h.conn)
 	h.out = h.out[:0]
-	text := fmt.Sprintf("%d connections are open, no more are allowed (--nbd-max-connections)", h.server.limits.Connections)
-	h.refuse(opt, wire.RepErrPolicy, text)
+	h.refuse(opt, wire.RepErrPolicy, err.Error())
 	return nil
 }
 

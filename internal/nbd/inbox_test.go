@@ -5,7 +5,6 @@ import (
 	"math/rand/v2"
 	"net"
 	"testing"
-	"time"
 
 	"pgregory.net/rapid"
 
@@ -26,8 +25,6 @@ func (c *arriving) Read(p []byte) (int, error) {
 	return c.data.Read(p[:min(len(p), c.next())])
 }
 
-func (*arriving) SetReadDeadline(time.Time) error { return nil }
-
 // receive takes a request with n bytes of data as a session does, and returns its bytes.
 func receive(t rapid.TB, s *session, n int) []byte {
 	if err := s.in.await(); err != nil {
@@ -45,12 +42,12 @@ func receive(t rapid.TB, s *session, n int) []byte {
 		}
 		return append(got, data...)
 	}
-	buf, err := s.readPayload(n)
-	if err != nil {
+	p := payload{size: n}
+	if err := s.readPayload(&p); err != nil {
 		t.Fatal(err)
 	}
-	defer s.server.buffers.put(buf)
-	return append(got, buf.data(n)...)
+	defer s.server.buffers.put(p.buf)
+	return append(got, p.buf.data(n)...)
 }
 
 func TestRequestsAreWholeHoweverTheyArrive(t *testing.T) {
@@ -60,7 +57,7 @@ func TestRequestsAreWholeHoweverTheyArrive(t *testing.T) {
 	pieces := rapid.SampledFrom([]int{1, wire.RequestSize, takeMax + 9, 128<<10 + 9, len(stream)})
 	seeded.Check(t, func(t *rapid.T) {
 		conn := &arriving{data: bytes.NewReader(stream), next: func() int { return pieces.Draw(t, "piece") }}
-		s, rest := &session{server: server, in: newInbox(conn, time.Hour)}, stream
+		s, rest := &session{server: server, in: newInbox(conn)}, stream
 		for i, n := range rapid.SliceOfN(sizes, 1, 4).Draw(t, "sizes") {
 			if !bytes.Equal(receive(t, s, n), rest[:wire.RequestSize+n]) {
 				t.Fatalf("request %d has other bytes", i)
@@ -74,7 +71,7 @@ func TestALargeWriteTakesOneRead(t *testing.T) {
 	const writes, size = 8, 128 << 10
 	stream := make([]byte, writes*(wire.RequestSize+size))
 	conn := &arriving{data: bytes.NewReader(stream), next: func() int { return len(stream) }}
-	s := &session{server: New(Config{}), in: newInbox(conn, time.Hour)}
+	s := &session{server: New(Config{}), in: newInbox(conn)}
 	for range writes {
 		receive(t, s, size)
 	}

@@ -189,7 +189,7 @@ func TestShutdownAnswersWhatIsInFlightAndRefusesTheRest(t *testing.T) {
 
 func TestShutdownDoesNotWaitForHalfARequest(t *testing.T) {
 	d := newDisk()
-	s := serve(t, nbd.Limits{DrainTimeout: time.Hour, StallTimeout: time.Hour}, d)
+	s := serve(t, nbd.Limits{DrainTimeout: time.Hour}, d)
 	small, large, header, inHandshake := s.simple(t), s.simple(t), s.simple(t), s.dial(t)
 	small.request(write(1, 4), []byte("dat"))
 	large.request(write(1, 200<<10), make([]byte, 1000))
@@ -247,40 +247,6 @@ func TestEndedExportEndsItsSessionsOnly(t *testing.T) {
 	}
 	c.gone()
 	bystander.alive()
-}
-
-func TestHalfARequestMustGoOn(t *testing.T) {
-	tier.Medium(t)
-	t.Parallel()
-	s := serve(t, nbd.Limits{StallTimeout: 500 * time.Millisecond}, newDisk())
-	header, payload, large, idle := s.simple(t), s.simple(t), s.simple(t), s.simple(t)
-	header.send(write(1, 4).Append(nil)[:27])
-	header.gone()
-	payload.request(write(1, 4), []byte("dat"))
-	payload.gone()
-	large.request(write(1, 1<<20), make([]byte, 100<<10))
-	large.gone()
-	idle.alive() // has been idle for longer than that
-}
-
-func TestUnreadRepliesDropOnlyTheirConnection(t *testing.T) {
-	d := newDisk()
-	s := serve(t, nbd.Limits{StallTimeout: 500 * time.Millisecond}, d)
-	lazy, other := s.simple(t), s.simple(t)
-	for range 64 {
-		lazy.request(wire.Request{Command: wire.CmdRead, Length: diskSize}, nil)
-	}
-	other.alive()
-	deadline := time.After(waitTimeout)
-	for closed := 0; closed == 0; {
-		other.alive()
-		select {
-		case <-deadline:
-			t.Fatal("the session of a client that takes no replies stays")
-		default:
-			_, closed = d.Sessions()
-		}
-	}
 }
 
 func TestMultiConnFlushSeesWhatOthersWrote(t *testing.T) {

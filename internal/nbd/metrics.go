@@ -72,10 +72,12 @@ func (m *metrics) answered(r *request, errno wire.Errno) {
 	m.seconds[series].Observe(time.Since(r.started).Seconds())
 	switch {
 	case errno != 0:
-		m.failed.WithLabelValues(commandName(r.Command)).Inc()
+		m.countFailure(r)
 	case r.Command == wire.CmdRead:
 		m.read.Add(float64(r.Length))
 	case r.Command == wire.CmdWrite:
 		m.written.Add(float64(r.Length))
 	}
 }
+
+func (m *metrics) countFailure(r *request) { m.failed.WithLabelValues(commandName(r.Command)).Inc() }

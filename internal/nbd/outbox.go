@@ -5,10 +5,10 @@ import (
 	"context"
 	"errors"
 	"net"
+	"os"
+	"slices"
 	"sync"
 	"time"
-
-	"golang.org/x/sync/semaphore"
 
 	"tidemark/internal/base/sockio"
 )
@@ -20,25 +20,21 @@ const exemptBytes = 256 << 10
 // errNoBudget means that a request has to wait for the server's budget.
 var errNoBudget = errors.New("too many bytes are in flight")
 
-const (
-	// copyMax is the largest reply that is copied next to others: below it, copying is
-	// cheaper than one more piece for the kernel to gather.
-	copyMax = 1 << 10
-	// gatherBytes is the size at which the gathered replies are sent with one system call.
-	gatherBytes = 1 << 20
-)
+// copyMax is the largest reply that is copied next to others: below it, copying is
+// cheaper than one more piece for the kernel to gather.
+const copyMax = 1 << 10
 
 // outbox accounts for the requests of a connection from their admission until their reply is written, and writes the
 // replies. The reader admits a request, and the goroutine that completes it pushes it. One writer goroutine sends the
 // replies, except for those that take the fast path (package sockio).
 type outbox struct {
 	conn        net.Conn
-	stall       time.Duration
 	requestsMax int
 	bytesMax    int
 	exemptMax   int
-	release     func([]*request) // recycles requests whose replies are written
-	budget      *semaphore.Weighted
+	release     func([]*request)                 // recycles requests whose replies are written
+	readAt      func(p []byte, off uint64) error // reads the device; set before run
+	budget      *budget
 	wake        chan struct{} // capacity 1: the writer has work
 
 	mu           sync.Mutex
@@ -57,6 +53,12 @@ type outbox struct {
 	wakeWaiter   func()     // set while a request waits for the budget: makes it check again
 	waitErr      error      // if set, no request waits for the budget any more
 
+	// The writer's current batch; guarded by mu too. Only the writer changes taken.
+	taken        []*request
+	writingSince time.Time // zero between batches
+	copying      bool      // the writer uses the requests only under mu: see [outbox.writeCopies]
+	interrupted  bool      // the write deadline has expired, to make the writer switch to copies
+
 	// For the reply to a connection's only request; guarded by mu too.
 	fastPath *sockio.Writer
 	single   [1]*request
@@ -65,15 +67,13 @@ type outbox struct {
 
 	// Used only by the writer.
 	to     *sockio.Writer
-	taken  []*request
-	small  []byte // copies of small replies
+	small  []byte // copies of replies
 	pieces net.Buffers
 }
 
-func newOutbox(conn net.Conn, l Limits, budget *semaphore.Weighted, release func([]*request)) *outbox {
+func newOutbox(conn net.Conn, l Limits, budget *budget, release func([]*request)) *outbox {
 	o := &outbox{
 		conn:        conn,
-		stall:       l.StallTimeout,
 		requestsMax: l.RequestsPerConn,
 		bytesMax:    l.BytesPerConn,
 		exemptMax:   l.exemptBytes,
@@ -93,8 +93,8 @@ func newOutbox(conn net.Conn, l Limits, budget *semaphore.Weighted, release func
 // admit waits until a new request fits into the connection's limits of requests and bytes in flight, and then counts
 // the request as in flight. A request always fits if no other is in flight.
 //
-// After an error, the request is not counted. errNoBudget means that the memory budget of all connections has no room
-// for the request; the caller then waits with awaitBudget. Any other error means that replies can no longer be written.
+// errNoBudget means that the request is counted, but that the budget of all connections has no room for its data; the
+// caller then waits with awaitBudget. Any other error means that replies can no longer be written, and nothing is counted.
 func (o *outbox) admit(r *request) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -108,10 +108,14 @@ func (o *outbox) admit(r *request) error {
 	if o.failed != nil {
 		return o.failed
 	}
+	o.requests++
+	o.bytes += r.weight
+	if r.atDevice {
+		o.atDevice++
+	}
 	if !o.tryReserve(r) {
 		return errNoBudget
 	}
-	o.count(r)
 	return nil
 }
 
@@ -132,45 +136,68 @@ func (o *outbox) mustWait(r *request) bool {
 // small allowance that each connection has for itself, and otherwise the budget that all connections share. The caller
 // holds mu.
 func (o *outbox) tryReserve(r *request) bool {
-	if o.exempt+r.memory <= o.exemptMax {
-		o.exempt += r.memory
-		return true
+	n := memoryFor(r.weight)
+	switch {
+	case o.exempt+n <= o.exemptMax:
+		o.exempt += n
+	case o.budget.tryAcquire(n):
+		r.inBudget = true
+	default:
+		return false
 	}
-	r.inBudget = o.budget.TryAcquire(int64(r.memory))
-	return r.inBudget
+	r.memory = n
+	return true
 }
 
-// count adds r to the counters. The caller holds mu.
-func (o *outbox) count(r *request) {
-	o.requests++
-	o.bytes += r.weight
-	if r.atDevice {
-		o.atDevice++
+// uncharge ends the reservation of a request's memory. It returns the bytes that the caller must give back to the
+// budget. The caller holds mu.
+func (o *outbox) uncharge(r *request) (budget int) {
+	if r.inBudget {
+		budget = r.memory
+	} else {
+		o.exempt -= r.memory
 	}
+	r.memory = 0
+	r.inBudget = false
+	return budget
 }
 
-// awaitBudget waits until there is memory for a request, and then counts the request as in flight. The memory comes
-// from the budget that all connections share, or from the connection's own small allowance if that becomes free first.
-// The request must already fit the connection's other limits. awaitBudget returns an error, and counts nothing, if
-// replies can no longer be written, ctx ends, or stopWaiting was called.
-func (o *outbox) awaitBudget(ctx context.Context, r *request) error {
-	o.uncork()
+// giveBack ends the reservation of a WRITE that no longer has its data in memory.
+func (o *outbox) giveBack(r *request) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for !r.inBudget && !o.tryReserve(r) {
+	o.budget.release(o.uncharge(r))
+}
+
+// awaitBudget waits until there is memory for an admitted request. The memory comes from the budget that all
+// connections share, or from the connection's own small allowance if that becomes free first. awaitBudget returns an
+// error if replies can no longer be written, ctx ends, or stopWaiting was called. ready is as in [budget.acquire].
+func (o *outbox) awaitBudget(ctx context.Context, r *request, ready bool) error {
+	o.uncork()
+	n := memoryFor(r.weight)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for !o.tryReserve(r) {
 		if err := cmp.Or(o.failed, o.waitErr, ctx.Err()); err != nil {
 			return err
 		}
 		waiting, cancel := context.WithCancel(ctx)
-		o.waitingBytes = r.memory
+		o.waitingBytes = n
 		o.wakeWaiter = cancel
 		o.mu.Unlock()
-		r.inBudget = o.budget.Acquire(waiting, int64(r.memory)) == nil
+		err := o.budget.acquire(waiting, n, ready)
 		cancel()
 		o.mu.Lock()
 		o.wakeWaiter = nil
+		switch {
+		case err == nil:
+			r.memory = n
+			r.inBudget = true
+			return nil
+		case errors.Is(err, errDiverted):
+			return err
+		}
 	}
-	o.count(r)
 	return nil
 }
 
@@ -202,15 +229,15 @@ func (o *outbox) push(r *request) {
 	o.mu.Lock()
 	if o.stopped {
 		defer o.mu.Unlock()
-		o.releaseBudget(o.subtract([]*request{r}))
+		o.budget.release(o.subtract([]*request{r}))
 		return
 	}
-	if o.requests == 1 && !o.corked && o.failed == nil { // r is the only request, so the writer is idle
+	if o.requests == 1 && !o.corked && o.failed == nil && r.unread == 0 { // r is the only request, so the writer is idle
 		r.reply = o.fastPath.Send(r.reply) // returns what it could not send at once
 		if len(r.reply) == 0 {
 			defer o.mu.Unlock()
 			o.single[0] = r
-			o.releaseBudget(o.subtract(o.single[:]))
+			o.budget.release(o.subtract(o.single[:]))
 			o.release(o.single[:])
 			return
 		}
@@ -277,7 +304,13 @@ func (o *outbox) takeQueue() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.taken, o.queue = o.queue, o.taken[:0]
-	return len(o.taken) > 0
+	if len(o.taken) == 0 {
+		return false
+	}
+	o.writingSince = time.Now()
+	_, encrypted := o.conn.(tlsConn) // TLS cannot go on after an interrupted write
+	o.copying = encrypted || slices.ContainsFunc(o.taken, func(r *request) bool { return r.unread > 0 })
+	return true
 }
 
 // releaseTaken frees the requests in o.taken, the batch whose replies the writer has just tried to send. err is the
@@ -289,10 +322,15 @@ func (o *outbox) releaseTaken(err error) {
 		// Unblock the reader, which may be waiting for a client that can no longer receive replies.
 		_ = o.conn.Close()
 	}
+	o.writingSince = time.Time{}
+	o.clearInterrupt()
 	budget := o.subtract(o.taken)
 	o.mu.Unlock()
+	if err != nil && budget > 0 {
+		o.budget.divert() // clients that leave before they count as slow must not hold up the queue either
+	}
 	o.release(o.taken)
-	o.releaseBudget(budget)
+	o.budget.release(budget)
 	clear(o.taken)
 }
 
@@ -306,22 +344,11 @@ func (o *outbox) subtract(rs []*request) (budget int) {
 		if r.atDevice {
 			o.atDevice--
 		}
-		if r.inBudget {
-			budget += r.memory
-		} else {
-			o.exempt -= r.memory
-		}
+		budget += o.uncharge(r)
 	}
 	o.recheckWaiter()
 	o.change.Broadcast()
 	return budget
-}
-
-// releaseBudget returns n bytes to the budget.
-func (o *outbox) releaseBudget(n int) {
-	if n > 0 {
-		o.budget.Release(int64(n))
-	}
 }
 
 // markAtDevice records that an admitted request is being passed to the device, so that the end of the session waits for
@@ -338,44 +365,45 @@ func (o *outbox) markAtDevice(r *request) {
 
 // discard releases an admitted request that gets no reply, because it did not arrive completely.
 func (o *outbox) discard(r *request) {
+	if r.inBudget {
+		o.budget.divert() // as in releaseTaken
+	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.releaseBudget(o.subtract([]*request{r}))
+	o.budget.release(o.subtract([]*request{r}))
 }
 
-// write sends the replies in o.taken, the writer's current batch, to the client. It gathers them into few system calls,
-// of about gatherBytes each. Small replies are copied into one buffer, and large replies are sent from their own
-// buffers.
+// write sends the replies in o.taken, the writer's current batch, to the client, in as few system calls as the client
+// allows. Small replies are copied into one buffer, and large replies are sent from their own buffers.
 func (o *outbox) write() error {
 	o.mu.Lock()
-	err := o.failed
+	failed, copying := o.failed, o.copying
 	o.mu.Unlock()
-	pending := 0 // bytes that are gathered, and not sent yet
+	switch {
+	case failed != nil:
+		return failed
+	case copying:
+		return o.writeCopies()
+	}
+
+	total := 0
 	for _, r := range o.taken {
-		if err != nil {
-			return err
-		}
-		reply := r.reply
-		if len(reply) <= copyMax && len(o.small)+len(reply) <= cap(o.small) {
-			o.addSmall(reply)
-			pending += len(reply)
-			continue
-		}
-		for len(reply) > 0 && err == nil {
-			part := reply[:min(len(reply), stride)]
-			o.pieces = append(o.pieces, part)
-			reply = reply[len(part):]
-			pending += len(part)
-			if pending >= gatherBytes {
-				err = o.send()
-				pending = 0
-			}
+		total += len(r.reply)
+		if len(r.reply) <= copyMax && len(o.small)+len(r.reply) <= cap(o.small) {
+			o.addSmall(r.reply)
+		} else {
+			o.pieces = append(o.pieces, r.reply)
 		}
 	}
-	if err == nil && len(o.pieces) > 0 {
-		err = o.send()
+	unwritten, err := o.to.WriteCounted(o.pieces...)
+	clear(o.pieces)
+	o.pieces = o.pieces[:0]
+	o.small = o.small[:0]
+	if !errors.Is(err, os.ErrDeadlineExceeded) { // only yield sets a deadline
+		return err
 	}
-	return err
+	o.switchToCopies(total - unwritten)
+	return o.writeCopies()
 }
 
 // addSmall copies a small reply into the buffer o.small, and adds the copy to o.pieces, the slices that the next system
@@ -392,18 +420,6 @@ func (o *outbox) addSmall(reply []byte) {
 		}
 	}
 	o.pieces = append(o.pieces, o.small[start:])
-}
-
-// send writes the gathered pieces.
-func (o *outbox) send() error {
-	if err := o.conn.SetWriteDeadline(time.Now().Add(o.stall)); err != nil {
-		return err
-	}
-	err := o.to.WriteAll(o.pieces...)
-	clear(o.pieces)
-	o.pieces = o.pieces[:0]
-	o.small = o.small[:0]
-	return err
 }
 
 // drain waits until the device has completed all requests of this connection and their replies are written, and reports

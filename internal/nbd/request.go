@@ -16,11 +16,14 @@ type request struct {
 	done     func(error) // r.complete
 	started  time.Time
 	weight   int     // bytes charged to the connection's limit
-	memory   int     // bytes charged to the server's budget
+	memory   int     // bytes of memory that it has reserved
 	inBudget bool    // memory is taken from the budget, not from exemptBytes
 	atDevice bool    // it was, or will be, passed to the device
 	buf      *buffer // holds a reply with data, or the data of a WRITE that is lent to a [Borrower]
 	reply    []byte  // wire form
+	hasData  bool    // reply is that of a READ that has succeeded
+	unread   int     // bytes of that data which follow reply, and must still be read from the device
+	long     bool    // it counts in [session].longStatus
 	head     [64]byte
 }
 
@@ -43,26 +46,38 @@ func (r *request) complete(err error) {
 		header := r.dataHeader(r.head[:0])
 		r.reply = r.buf.b[headroom-len(header) : headroom+int(r.Length)]
 		copy(r.reply, header)
+		r.hasData = true
 	} else {
 		r.reply = wire.AppendSimple(r.head[:0], 0, r.Cookie)
 	}
 	r.session.sendReply(r, 0)
 }
 
+// completeUnread passes on the reply to a READ that has no memory. The writer reads its data.
+func (r *request) completeUnread() {
+	r.reply = r.dataHeader(r.head[:0])
+	r.hasData = true
+	r.unread = int(r.Length)
+	r.session.sendReply(r, 0)
+}
+
 // fail builds an error reply, and hands it to the writer.
 func (r *request) fail(err error) {
+	r.reply = r.errorReply(err)
+	r.session.sendReply(r, Errno(err))
+}
+
+func (r *request) errorReply(err error) []byte {
 	errno := Errno(err)
-	if r.session.structured {
-		text := clientMessage(err, errno.Error())
-		payloadBytes := uint32(4 + 2 + len(text)) // the errno, the length of the text, and the text
-		b := wire.AppendChunk(r.head[:0], wire.ChunkDone, wire.ChunkError, r.Cookie, payloadBytes)
-		b = binary.BigEndian.AppendUint32(b, uint32(errno))
-		b = binary.BigEndian.AppendUint16(b, uint16(len(text)))
-		r.reply = append(b, text...)
-	} else {
-		r.reply = wire.AppendSimple(r.head[:0], errno, r.Cookie)
+	if !r.session.structured {
+		return wire.AppendSimple(r.head[:0], errno, r.Cookie)
 	}
-	r.session.sendReply(r, errno)
+	text := clientMessage(err, errno.Error())
+	payloadBytes := uint32(4 + 2 + len(text)) // the errno, the length of the text, and the text
+	b := wire.AppendChunk(r.head[:0], wire.ChunkDone, wire.ChunkError, r.Cookie, payloadBytes)
+	b = binary.BigEndian.AppendUint32(b, uint32(errno))
+	b = binary.BigEndian.AppendUint16(b, uint16(len(text)))
+	return append(b, text...)
 }
 
 // dataHeader appends the header that precedes the data of a READ, at most headroom bytes.
@@ -80,6 +95,13 @@ func (r *request) dataHeader(b []byte) []byte {
 // maxDescriptors limits the extents in one answer, over all its contexts. A client requests the rest again. The
 // protocol allows 2^20 for each context.
 const maxDescriptors = 1 << 16
+
+// The size of an answer is not known in advance, so it is outside the budget. Instead, a connection may have only
+// longStatusMax unsent answers of more than shortDescriptors extents.
+const (
+	longStatusMax    = 2
+	shortDescriptors = 64
+)
 
 // appendStatus appends one chunk of the reply to BLOCK_STATUS to b. The chunk reports extents for one metadata context,
 // such as allocation or a dirty bitmap; which is the index of that context in the session.

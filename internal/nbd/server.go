@@ -42,6 +42,7 @@ type Config struct {
 	HangsUp bool
 	// Memory lowers Limits to the budget of the process. It may be nil.
 	Memory *memory.Guard
+	Spool  Spool
 	// Private answers [wire.OptPrivate], and may be nil. If it returns a device, the connection enters transmission.
 	Private func(ctx context.Context, request []byte) (reply []byte, _ Device)
 	// Confine returns the scope of a new connection's client, or nil if the client may use everything. It may block until
@@ -63,9 +64,10 @@ type Server struct {
 	buffers  buffers
 	requests sync.Pool
 
-	admission    admission
-	budget       *semaphore.Weighted // of bytes in flight
 	refusals     *semaphore.Weighted // of refused clients that are being told why
+	admission    *admission
+	budget       *budget
+	spool        *spool
 	largeSockets *semaphore.Weighted // of sockets with a large buffer
 }
 
@@ -83,8 +85,9 @@ func New(c Config) *Server {
 		private:      c.Private,
 		confine:      c.Confine,
 		metrics:      newMetrics(c.Registerer),
-		admission:    admission{sessionsMax: l.Connections, handshakesMax: l.Handshakes},
-		budget:       semaphore.NewWeighted(int64(l.BytesTotal)),
+		admission:    newAdmission(l),
+		budget:       newBudget(l.BytesTotal),
+		spool:        newSpool(c.Spool, 2*l.BytesTotal),
 		largeSockets: semaphore.NewWeighted(int64(l.largeSockets)),
 		buffers:      buffers{guard: c.Memory, pooledMax: memory.Cap(largestPayload, c.Memory.Budget().Requests/pooledPart)},
 	}
@@ -128,7 +131,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 			continue
 		}
 		handshakeCtx, cancel := context.WithTimeout(ctx, s.limits.HandshakeTimeout)
-		c := &clientConn{conn: conn, cancel: cancel}
+		c := &clientConn{conn: conn, origin: originOf(conn), cancel: cancel}
 		if !s.admit(c) {
 			c.abort()
 			continue
@@ -138,7 +141,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 }
 
 // admit reports whether a new connection may begin its handshake. If too many handshakes are in progress, it makes room
-// by closing the connection with the oldest handshake. It never blocks.
+// by closing one of their connections. It never blocks.
 func (s *Server) admit(c *clientConn) bool {
 	evicted, ok := s.admission.admit(c)
 	if !ok {
@@ -212,7 +215,7 @@ func (s *Server) negotiate(ctx, handshakeCtx context.Context, c *clientConn) (*n
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) }) // a deadline in the past interrupts I/O
 	defer stop()
 
-	h := &handshake{server: s, conn: conn, startSession: func() error { return s.admission.startSession(c) }}
+	h := &handshake{server: s, conn: conn, startSession: func(export string) error { return s.admission.startSession(c, export) }}
 	if s.confine != nil {
 		h.scope = s.confine(handshakeCtx, conn)
 	}
@@ -244,12 +247,16 @@ func (s *Server) newRequest(owner *session) *request {
 func (s *Server) recycle(rs []*request) {
 	for _, r := range rs {
 		s.buffers.put(r.buf)
+		if r.long {
+			r.session.longStatus.Add(-1)
+		}
 		r.session = nil
 		r.buf = nil
 		r.reply = nil
 		r.weight = 0
-		r.memory = 0
-		r.inBudget = false
+		r.hasData = false
+		r.unread = 0
+		r.long = false
 		r.atDevice = false
 		s.requests.Put(r)
 	}

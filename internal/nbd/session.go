@@ -38,6 +38,7 @@ type session struct {
 	reads       *workqueue.Queue[*request] // READ and BLOCK_STATUS
 	startRead   StartRead                  // nil unless dev is an [AsyncReader]
 	largeSocket bool                       // its socket has a large buffer
+	longStatus  atomic.Int32               // unsent replies to BLOCK_STATUS that may be long
 }
 
 func newSession(server *Server, result *negotiated) *session {
@@ -49,7 +50,7 @@ func newSession(server *Server, result *negotiated) *session {
 		structured: result.structured,
 		contexts:   result.contexts,
 		payloadMax: result.info.BlockMax,
-		in:         newInbox(result.conn, server.limits.StallTimeout),
+		in:         newInbox(result.conn),
 	}
 	s.abandoner, _ = result.dev.(Abandoner)
 	s.borrower, _ = result.dev.(Borrower)
@@ -64,7 +65,10 @@ func (s *session) run(ctx context.Context, log *slog.Logger) {
 	work, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer s.releaseSocketBuffer()
+	defer s.server.budget.watch(s.in)()
+	defer s.server.budget.watch(s.out)()
 
+	s.out.readAt = func(p []byte, off uint64) error { return s.dev.ReadAt(work, p, off) }
 	var helpers sync.WaitGroup
 	helpers.Go(s.out.run)
 	readerDone := make(chan struct{})
@@ -182,6 +186,11 @@ func (s *session) serve(ctx context.Context) error {
 // dispatch validates a request, consumes its payload, and passes it to the device or the read queue. It returns an
 // error if the connection has become unusable.
 func (s *session) dispatch(ctx context.Context, r *request) error {
+	if r.Command == wire.CmdWrite && r.Length <= takeMax { // it gets memory only when it no longer depends on its client
+		if _, err := s.in.peek(int(r.Length)); err != nil {
+			return err
+		}
+	}
 	refused := s.check(r)
 	if s.ending.Load() && refused == nil {
 		refused = wire.ESHUTDOWN
@@ -190,7 +199,6 @@ func (s *session) dispatch(ctx context.Context, r *request) error {
 	r.atDevice = refused == nil && needsDevice
 	if refused == nil && (r.Command == wire.CmdRead || r.Command == wire.CmdWrite) {
 		r.weight = int(r.Length)
-		r.memory = memoryFor(r.weight)
 	}
 	if r.Command == wire.CmdWrite && !s.in.buffered(r.weight) {
 		// A session that ends waits for the requests that are at the device. It must not wait for data that the client
@@ -198,9 +206,12 @@ func (s *session) dispatch(ctx context.Context, r *request) error {
 		r.atDevice = false
 	}
 
+	diverted := false
 	switch err := s.admit(ctx, r); {
 	case errors.Is(err, wire.ESHUTDOWN):
 		refused = err
+	case errors.Is(err, errDiverted):
+		diverted = true
 	case err != nil:
 		return err
 	}
@@ -219,6 +230,8 @@ func (s *session) dispatch(ctx context.Context, r *request) error {
 		s.sendReply(r, 0)
 	case r.Length == 0, r.Command == wire.CmdCache: // CACHE is a hint: there is nothing to do
 		r.complete(nil)
+	case r.Command == wire.CmdRead && diverted:
+		r.completeUnread()
 	case r.Command == wire.CmdRead && r.Length <= AsyncReadMax && s.startRead != nil:
 		s.startRead(r.allocate(), r.Offset, r.done)
 	case r.Command == wire.CmdRead:
@@ -242,7 +255,8 @@ func (s *session) dispatch(ctx context.Context, r *request) error {
 
 // admit waits until a new request fits into the connection's limits and the server's memory budget, and counts the
 // request as in flight. If the export or the server ends during the wait for memory, admit returns ESHUTDOWN, and the
-// caller must send that error as the reply. After any other error the connection is unusable.
+// caller must send that error as the reply. After [errDiverted], the request goes on without memory. After any other
+// error the connection is unusable.
 func (s *session) admit(ctx context.Context, r *request) error {
 	// The reader does not read while it waits, so it has to watch for a client that hangs up.
 	stop := func() {}
@@ -255,21 +269,17 @@ func (s *session) admit(ctx context.Context, r *request) error {
 		return err
 	}
 
-	stop = s.in.watchHangup(func() { s.out.stopWaiting(io.EOF) })
-	err = s.out.awaitBudget(ctx, r)
-	stop()
-	if !errors.Is(err, wire.ESHUTDOWN) {
-		return err
+	err = s.awaitMemory(ctx, r, r.Command == wire.CmdWrite && s.in.buffered(r.weight))
+	if err != nil && !errors.Is(err, wire.ESHUTDOWN) && !errors.Is(err, errDiverted) {
+		s.out.discard(r)
 	}
+	return err
+}
 
-	// A refusal needs no memory, but still counts until its reply is written.
-	r.weight = 0
-	r.memory = 0
-	r.atDevice = false
-	if err := s.out.admit(r); err != nil {
-		return err
-	}
-	return wire.ESHUTDOWN
+// awaitMemory is [outbox.awaitBudget] that also ends if the client hangs up.
+func (s *session) awaitMemory(ctx context.Context, r *request, ready bool) error {
+	defer s.in.watchHangup(func() { s.out.stopWaiting(io.EOF) })()
+	return s.out.awaitBudget(ctx, r, ready)
 }
 
 // check returns the reason to refuse a request, or nil.
@@ -341,9 +351,6 @@ func (s *session) sendReply(r *request, errno wire.Errno) {
 	s.out.push(r)
 }
 
-// payloadStep is how much memory a WRITE gets before its data has begun to arrive.
-const payloadStep = 1 << 20
-
 // write reads the data of a WRITE from the client, and passes it to the device, which completes the request later. An
 // error means that the data could not be read. Small data is passed straight from the read-ahead buffer. But a
 // [Borrower] is a device that keeps using the data until it answers, so it always gets a separate buffer.
@@ -356,7 +363,6 @@ func (s *session) write(ctx context.Context, r *request) error {
 			s.out.discard(r)
 			return err
 		}
-		s.out.markAtDevice(r)
 		if s.in.writesQueued() {
 			ctx = withWritesQueued(ctx)
 		}
@@ -370,12 +376,12 @@ func (s *session) write(ctx context.Context, r *request) error {
 		return nil
 	}
 
-	buf, err := s.readPayload(n)
-	if err != nil {
-		s.server.buffers.put(buf)
-		s.out.discard(r)
-		return err
+	p := payload{size: n}
+	if err := s.receive(ctx, r, &p); err != nil {
+		s.server.buffers.put(p.buf)
+		return s.failWrite(r, n-p.have, err)
 	}
+	buf := p.buf
 	s.out.markAtDevice(r)
 	if s.borrower == nil {
 		s.dev.Write(ctx, buf.data(n), r.Offset, fua, r.done)
@@ -387,31 +393,18 @@ func (s *session) write(ctx context.Context, r *request) error {
 	return nil
 }
 
-// readPayload reads n bytes into a buffer that grows as they arrive, so a client that announces much and sends nothing
-// costs little memory.
-func (s *session) readPayload(n int) (*buffer, error) {
-	pool := &s.server.buffers
-	buf := pool.get(min(n, payloadStep))
-	have := 0
-	for {
-		upto := min(n, buf.size())
-		if err := s.in.read(buf.data(upto)[have:]); err != nil {
-			return buf, err
+// failWrite ends a WRITE whose data could not be received, and of which missing bytes are still to come. It returns an
+// error if the connection has become unusable.
+func (s *session) failWrite(r *request, missing int, err error) error {
+	if errno, onlyRequest := errors.AsType[wire.Errno](err); onlyRequest {
+		s.out.giveBack(r)
+		if err = s.in.discard(uint64(missing)); err == nil {
+			r.fail(errno)
+			return nil
 		}
-		have = upto
-		if have == n {
-			return buf, nil
-		}
-
-		size := min(n, 4*have)
-		if size > pool.pooledMax { // such buffers are not reused, so go straight to the full size
-			size = n
-		}
-		larger := pool.get(size)
-		copy(larger.data(have), buf.data(have))
-		pool.put(buf)
-		buf = larger
 	}
+	s.out.discard(r)
+	return err
 }
 
 // serveQueued serves a request from the read queue.
@@ -427,7 +420,13 @@ func (s *session) serveQueued(ctx context.Context, r *request) {
 // blockStatus answers a BLOCK_STATUS request. The reply has one chunk of extents for each metadata context that the
 // client has selected, such as allocation or a dirty bitmap. If any context fails, the reply has only that error.
 func (s *session) blockStatus(ctx context.Context, r *request) {
-	most := max(maxDescriptors/len(s.contexts), 1)
+	most := s.server.limits.descriptors
+	r.long = s.longStatus.Add(1) <= longStatusMax
+	if !r.long {
+		s.longStatus.Add(-1)
+		most = shortDescriptors
+	}
+	most = max(most/len(s.contexts), 1)
 	if r.Flags&wire.CmdFlagReqOne != 0 {
 		most = 1
 	}

@@ -142,7 +142,13 @@ func (w *Writer) Send(message []byte) (rest []byte) {
 // WriteAll writes all pieces to the connection, and blocks until the connection has accepted them. If the socket
 // accepts everything at once, WriteAll may succeed even after the connection's deadline. It modifies the slice of
 // pieces, but not their bytes.
-func (w *Writer) WriteAll(pieces ...[]byte) (err error) {
+func (w *Writer) WriteAll(pieces ...[]byte) error {
+	_, err := w.WriteCounted(pieces...)
+	return err
+}
+
+// WriteCounted is [Writer.WriteAll] that also returns how many bytes an error has left unwritten.
+func (w *Writer) WriteCounted(pieces ...[]byte) (unwritten int, err error) {
 	w.left = pieces
 	if w.raw != nil && bypass.Load() {
 		_ = w.raw.Control(w.call) // as in Send
@@ -150,8 +156,11 @@ func (w *Writer) WriteAll(pieces ...[]byte) (err error) {
 	if len(w.left) > 0 {
 		_, err = w.left.WriteTo(w.conn)
 	}
+	for _, piece := range w.left {
+		unwritten += len(piece)
+	}
 	w.left = nil
-	return err
+	return unwritten, err
 }
 
 // try makes one system call that writes w.left, the unwritten pieces, to the socket without blocking. It removes from

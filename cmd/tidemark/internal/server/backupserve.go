@@ -105,7 +105,8 @@ func (cfg *Backups) serve(ctx context.Context, exports nbd.Exports, timeouts pro
 	server := nbd.New(nbd.Config{
 		Exports: exports, Log: log.With("part", "nbd"), TLS: tls.Config(), HangsUp: true,
 		Admit: cfg.admission.nbdGuard(cfg.nbdTLS, log), Confine: cfg.admission.nbdScope(cfg.nbdTLS),
-		Limits: nbd.Limits{DrainTimeout: timeouts.NBDDrain, HandshakeTimeout: timeouts.GatewayOpen, Handshakes: gatewayHandshakesMax},
+		Limits: nbd.Limits{DrainTimeout: timeouts.NBDDrain, HandshakeTimeout: timeouts.GatewayOpen},
+		Spool:  nbd.Spool{Folder: cfg.scratch}, // without one, no export takes writes
 	})
 
 	var actors []actor

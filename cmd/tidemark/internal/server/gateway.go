@@ -38,9 +38,6 @@ const (
 	CacheWriteback = "writeback"
 )
 
-// gatewayHandshakesMax bounds the NBD handshakes that wait for an owner. All guests of a machine may connect at once.
-const gatewayHandshakesMax = 1024
-
 // Gateway is the process of `tidemark gateway`, as its flags configure it.
 type Gateway struct {
 	data, name, cache, level string
@@ -221,7 +218,8 @@ func (cfg *Gateway) serve(ctx context.Context, timeouts program.Timeouts, log *s
 		Admit:   cfg.admission.nbdGuard(cfg.nbdTLS, log),
 		Confine: cfg.admission.nbdScope(cfg.nbdTLS),
 		Private: cfg.serveHelpers(client, log),
-		Limits:  nbd.Limits{DrainTimeout: timeouts.NBDDrain, HandshakeTimeout: timeouts.GatewayOpen, Handshakes: gatewayHandshakesMax},
+		Limits:  nbd.Limits{DrainTimeout: timeouts.NBDDrain, HandshakeTimeout: timeouts.GatewayOpen},
+		Spool:   nbd.Spool{Folder: cfg.data},
 	})
 	var actors []actor
 	for _, l := range listeners {

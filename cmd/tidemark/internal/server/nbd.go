@@ -57,6 +57,7 @@ func (p *process) serveNBD(ctx context.Context) error {
 		Exports: startingExports{started: started, exports: exports},
 		Log:     p.log.With("part", "nbd"), Registerer: p.metrics, TLS: p.nbdTLS.Config(), Memory: p.cfg.memory,
 		Admit: p.cfg.admission.nbdGuard(p.cfg.nbdTLS, p.log), Confine: p.cfg.admission.nbdScope(p.cfg.nbdTLS),
+		Spool: nbd.Spool{Folder: p.cfg.data},
 		Limits: nbd.Limits{
 			HandshakeTimeout: p.cfg.Timeouts.NBDHandshake, DrainTimeout: p.cfg.Timeouts.NBDDrain, Connections: p.cfg.nbdConnections,
 		},
