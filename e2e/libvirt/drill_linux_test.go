@@ -90,9 +90,73 @@ func (l drillLab) succeedsIn(domain, script string) bool {
 	return answer.Return.ExitCode == 0 && answer.Return.Signal == 0
 }
 
+// forwardedPorts is the firewall of a host with containers. It counts the packets that have left a drill, by their way.
+const forwardedPorts = `
+	sysctl -qw net.bridge.bridge-nf-call-ip{,6}tables=1 net.ipv4.ip_forward=1 net.ipv6.conf.all.{forwarding=1,disable_ipv6=0}
+	iptables -t nat -A PREROUTING -m addrtype --dst-type LOCAL -p tcp --dport 8080 -j DNAT --to 172.17.0.2:1
+	iptables -I FORWARD -o docker0 -j ACCEPT
+	ip6tables -I FORWARD -o docker0 -j ACCEPT
+	nft -f - <<-END
+		table inet ports {
+			chain forwarded {
+				type nat hook prerouting priority -110
+				tcp dport 8081 dnat ip6 to [fd01::2]:2
+				tcp dport 64900-64999 dnat ip to 172.17.0.2:3
+				tcp dport 8082 redirect to :4
+			}
+			chain left {
+				type filter hook postrouting priority 200
+				oifname docker0 tcp dport 1 counter comment docker
+				oifname docker0 tcp dport 2 counter comment ipv6
+				oifname docker0 tcp dport 3 counter comment check
+			}
+			chain arrived {
+				type filter hook input priority -200
+				tcp dport 4 counter comment redirected
+				tcp dport 5 counter comment direct
+			}
+		}
+	END`
+
+// demandNoLeak has the second of two kept copies try the ports that its host forwards, before and after a reload of the
+// host's firewall. router is the host's address, and card is what domiflist says of that copy. In the end, it is no
+// longer isolated.
+func (l drillLab) demandNoLeak(copies []string, router string, card []string) {
+	l.t.Helper()
+	l.shell(`ip link add docker0 type veth peer container; ip link set container up; ip link set docker0 up
+		ip addr add 172.17.0.1/16 dev docker0; ip addr add fd01::1/64 dev docker0 nodad
+		for to in 172.17.0.2 fd01::2; do ip neigh add $to lladdr 02:00:00:00:00:02 dev docker0; done`)
+	defer l.shell("ip link delete docker0")
+	// The frames for 172.17.0.1 are addressed to the other copy, like those of a guest whose router is in the drill.
+	l.check(harness.Unless(l.succeedsIn(copies[0], "ip addr add fd00::8/64 dev eth0") && l.succeedsIn(copies[1],
+		"ip addr add fd00::9/64 dev eth0 && ip route add 172.17.0.1 via 192.168.122.8 && until ping -c 1 -W 1 fd00::8; do sleep 1; done"), "no addresses"))
+	leaks := func() (ways []string) {
+		l.succeedsIn(copies[1], fmt.Sprintf("for to in '172.17.0.1 8080' 'fd00::8 8081' '%s 64900' '192.168.122.8 8082' '%[1]s 5'; do nc -w 2 $to </dev/null & done; wait", router))
+		for _, counted := range regexp.MustCompile(`packets [1-9].* comment "(.*)"`).FindAllStringSubmatch(l.shell("nft list table inet ports"), -1) {
+			ways = append(ways, counted[1])
+		}
+		return ways
+	}
+
+	l.shell(forwardedPorts)
+	if ways := leaks(); len(ways) > 0 {
+		l.t.Errorf("packets have left the drill: %s", ways)
+	}
+	l.virsh("nwfilter-binding-delete", card[0]) // with the legacy ebtables, the flush would spare it
+	l.shell("nft flush ruleset" + forwardedPorts)
+	if ways := leaks(); len(ways) > 0 {
+		l.t.Errorf("after a reload of the firewall, packets have left the drill: %s", ways)
+	}
+	l.shell(`tc qdisc delete dev "$(virsh net-info ` + card[2] + ` | sed -n 's/^Bridge: *//p')" ingress`)
+	if ways := leaks(); len(ways) != 5 {
+		l.t.Errorf("without isolation, packets leave only by %s", ways)
+	}
+}
+
 func TestLibvirtDrillIsIsolated(t *testing.T) {
 	t.Parallel()
 	l := newDrillLab(t)
+	harness.Need(t, "nft", "iptables", "tc")
 	db, web := libvirtDomain{name: "db", linux: true, uefi: true}, libvirtDomain{name: "web", linux: true}
 	for _, d := range []libvirtDomain{db, web} {
 		l.define(d)
@@ -131,13 +195,29 @@ func TestLibvirtDrillIsIsolated(t *testing.T) {
 	if l.succeedsIn(copies[1], toHost) || harness.TextOf(l.path("heard")) != "" {
 		t.Errorf("a copy has reached its host: %s", harness.TextOf(l.path("heard")))
 	}
-	l.virsh("nwfilter-binding-delete", card[0])
-	l.awaitRecord(web) // so the filter was what kept it away
+	l.demandNoLeak(copies, bridge, card)
+	l.awaitRecord(web) // so the filters were what kept it away
 
 	l.drill(0, "removed", plan, "--clean")
 	l.demandInventory(before)
 	if written := web.recordsOn(t, l.east.URI("vms/web/vda")); len(written) > 0 {
 		t.Errorf("the real disk has a copy's writes: %v", written)
+	}
+}
+
+func TestLibvirtDrillBootsNoCopyThatIsNotIsolated(t *testing.T) {
+	t.Parallel()
+	l := newDrillLab(t)
+	l.define(libvirtDomain{name: "web"})
+	l.protectAndMirror("web")
+	plan := l.write("a.toml", "scope = 'vms'\n"+checkOfCopy)
+	for change, want := range map[string]string{
+		`s/| started //`: "has not isolated its network", // like an earlier Tidemark
+		`s/^umask/xml=$(echo "$xml" | sed "s,bridge=.drill,\&x,"); &/`: "cannot be isolated",
+	} {
+		l.shell("hook=/etc/libvirt/hooks/qemu.d/tidemark; cp -n $hook /root/hook || true; sed '" + change + "' /root/hook >$hook")
+		l.drill(1, want, plan, "--keep")
+		l.check(harness.Unless(len(l.running()) == 0, "a copy runs: %s", l.running()))
 	}
 }
 

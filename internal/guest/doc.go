@@ -68,6 +68,7 @@
 //	UUID.EPOCH.TOKEN.DIGEST  the base of the host's firmware files
 //	UUID-loss                a loss that `guest start` has yet to report
 //	UUID-errors              text: the note of a stopped guest's I/O errors, for its saved memory
+//	UUID-isolated            the hook has isolated a drill's copy
 //	UUID-reload              a reload that may have saved the guest
 //	UUID-disks               JSON: the version of each disk when the guest stopped
 //	UUID-home                JSON: the guest's directory and domain

@@ -309,6 +309,9 @@ func (h *hook) install(f record.Firmware, replace bool) error {
 
 // started runs once qemu has the disks open. If it fails, libvirt ends that qemu.
 func (h *hook) started(ctx context.Context) error {
+	if err := h.isolate(ctx); err != nil {
+		return err
+	}
 	if err := h.forgetRun(ctx); err != nil {
 		return err
 	}

@@ -22,6 +22,8 @@ const (
 	disksNote  = "disks"  // see [hook.noteDisks]
 	errorsNote = "errors" // see [hook.keepErrors]
 	lossNote   = "loss"   // see [hook.acceptLosses]
+
+	isolatedNote = "isolated" // see [hook.isolate]
 )
 
 // files are those of a hypervisor. Commands reach them through libvirt, and the hook directly.

@@ -424,6 +424,9 @@ func (s *starter) boot(ctx context.Context) error {
 			return errors.Join(err, d.Destroy(ctx))
 		}
 	}
+	if err := s.checkIsolated(ctx, p); err != nil {
+		return errors.Join(err, d.Destroy(ctx))
+	}
 	if err := d.Resume(ctx); err != nil && !runs(ctx, d) {
 		return err
 	}

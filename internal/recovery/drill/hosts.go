@@ -144,6 +144,9 @@ func (r *run) start(ctx context.Context, name string) (plan.Machine, error) {
 	o := r.startOptions(g, g.host)
 	started, err := guest.Start(context.WithoutCancel(ctx), r.Site, g.host.Host, g.clone, o)
 	if err != nil {
+		if started.HookWarning != "" {
+			g.problem("%s", plan.LacksHook(g.host.Conn.URI()))
+		}
 		return plan.Machine{}, g.ofOriginal(err, o.Name)
 	}
 	g.assessStart(started, g.host.Conn.URI())

@@ -14,20 +14,17 @@ import (
 
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/isolation"
 )
 
-const (
-	// subnetAttemptsMax bounds the search for a subnet that the host does not use.
-	subnetAttemptsMax = 5
-	// Port checks connect from these ports, the only ones of the host that guests can send TCP to. They are above those
-	// that Linux hands out, and are assigned to no service.
-	checkPortFirst, checkPortLast = 64900, 64963
-)
+// subnetAttemptsMax bounds the search for a subnet that the host does not use.
+const subnetAttemptsMax = 5
 
 // isolatedNetwork stands in for one real network on one hypervisor.
 //
 // What libvirt calls an isolated network forwards nothing, but still reaches every service of the host, even if the
-// bridge has no address. So each interface also gets a filter.
+// bridge has no address. So each interface also gets a filter of libvirt's. That depends on the host's firewall, so
+// the hook adds the filters of package [isolation] to such an interface, before the guest runs.
 type isolatedNetwork struct {
 	id   uuid.UUID
 	macs []string // of its guests
@@ -66,8 +63,7 @@ func (n isolatedNetwork) filterXML() string {
 		`<mac protocolid='arp'/>`,
 		`<ipv6 protocol='icmpv6' dstipaddr='ff02::1:ff00:0' dstipmask='104'/>`,
 		`<ip protocol='udp' dstipaddr='255.255.255.255' dstportstart='67'/>`,
-		fmt.Sprintf(`<ip protocol='udp' dstipaddr='%s' dstportstart='67'/>`, n.address(1)),
-		fmt.Sprintf(`<ip protocol='tcp' dstipaddr='%s' dstportstart='%d' dstportend='%d'/>`, n.address(1), checkPortFirst, checkPortLast),
+		fmt.Sprintf(`<ip protocol='tcp' dstipaddr='%s' dstportstart='%d' dstportend='%d'/>`, n.address(1), isolation.CheckPortFirst, isolation.CheckPortLast),
 	}
 	for _, text := range n.macs {
 		mac, err := net.ParseMAC(text)
@@ -119,7 +115,7 @@ func createNetwork(ctx context.Context, conn *hypervisor.Conn, o owner, macs []s
 // dial connects to a guest in the isolated network. It connects from the bridge's own address, so it works only on the
 // hypervisor itself. It uses the first free port of those that the network's filter allows guests to answer.
 func (n isolatedNetwork) dial(ctx context.Context, to netip.AddrPort) (conn net.Conn, err error) {
-	for port := uint16(checkPortFirst); port <= checkPortLast; port++ {
+	for port := uint16(isolation.CheckPortFirst); port <= isolation.CheckPortLast; port++ {
 		dialer := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(n.address(1), port))}
 		conn, err = dialer.DialContext(ctx, "tcp", to.String())
 		if !errors.Is(err, syscall.EADDRINUSE) {
@@ -128,6 +124,10 @@ func (n isolatedNetwork) dial(ctx context.Context, to netip.AddrPort) (conn net.
 	}
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
 		return nil, errors.New("only its hypervisor reaches a port in an isolated network: run the drill there, or check the guest's agent")
+	}
+	// The guest can only accept or refuse. An orderly close would wait for it in vain, and keep the port in use.
+	if tcp, ok := conn.(*net.TCPConn); ok {
+		_ = tcp.SetLinger(0) // the check has succeeded either way
 	}
 	return conn, err
 }
