@@ -42,6 +42,9 @@ type Limits struct {
 	ReadsPerConn int
 	// PayloadMax is the largest READ and WRITE, in bytes: 1 MiB to 1 GiB. Default 32 MiB.
 	PayloadMax int
+	// Patience is how long a client may take to send the data of a WRITE, or to accept a batch of replies, before it loses
+	// its part of BytesTotal to requests that wait. Those wait for about twice as long at most. Default 200 ms.
+	Patience time.Duration
 	// StallTimeout is how long a MiB of a WRITE may take to arrive, if that WRITE keeps memory that others need because
 	// the spool has failed. Otherwise a client may pause for any time. Default 60 s.
 	StallTimeout time.Duration
@@ -71,6 +74,7 @@ func (l Limits) withDefaults() Limits {
 	l.BytesTotal = positiveOr(l.BytesTotal, 512<<20)
 	l.ReadsPerConn = positiveOr(l.ReadsPerConn, 32)
 	l.PayloadMax = positiveOr(l.PayloadMax, wire.PayloadDefault)
+	l.Patience = positiveOr(l.Patience, 200*time.Millisecond)
 	l.StallTimeout = positiveOr(l.StallTimeout, time.Minute)
 	l.DrainTimeout = positiveOr(l.DrainTimeout, 30*time.Second)
 	l.exemptBytes = exemptBytes

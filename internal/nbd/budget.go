@@ -11,13 +11,8 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-const (
-	// patience is how long a client may take to send the data of a WRITE, or to accept a batch of replies, before it loses
-	// its part of the budget to those who wait. A request waits for at most two such rounds.
-	patience = 200 * time.Millisecond
-	// reclaimInterval is how often the budget looks for slow clients, while requests wait for it.
-	reclaimInterval = patience / 4
-)
+// reclaimsPerPatience is how often the budget looks for slow clients within [Limits.Patience], while requests wait.
+const reclaimsPerPatience = 4
 
 // errDiverted means that a request must go on without memory, because slow clients may be ahead of it in the queue.
 var errDiverted = errors.New("slow clients compete for the memory")
@@ -35,8 +30,13 @@ type holder interface {
 // A client shows only after it has got memory that it is slow. So it is not enough to take the memory back: hundreds of
 // slow clients in the queue would each have their turn. A slow client therefore also empties the queue of all requests
 // that still depend on their clients.
+//
+// Whether a client accepts a reply shows only once the device has read the data, which may take long. So READs leave a
+// part of the budget to WRITEs, and do not wait for long themselves.
 type budget struct {
-	bytes *semaphore.Weighted
+	bytes    *semaphore.Weighted
+	reads    *semaphore.Weighted // of those bytes
+	patience time.Duration
 
 	mu         sync.Mutex // guards what follows; no holder is called under it
 	holders    map[holder]struct{}
@@ -50,8 +50,20 @@ type waiter struct {
 	cancel context.CancelCauseFunc
 }
 
-func newBudget(bytes int) *budget {
-	return &budget{bytes: semaphore.NewWeighted(int64(bytes)), holders: map[holder]struct{}{}, waiters: map[*waiter]struct{}{}}
+// charge is an amount of the budget.
+type charge struct {
+	bytes int
+	reads int // of those bytes, how many are for READs
+}
+
+func newBudget(l Limits) *budget {
+	return &budget{
+		bytes:    semaphore.NewWeighted(int64(l.BytesTotal)),
+		reads:    semaphore.NewWeighted(int64(max(l.BytesTotal/4*3, memoryFor(l.PayloadMax)))),
+		patience: l.Patience,
+		holders:  map[holder]struct{}{},
+		waiters:  map[*waiter]struct{}{},
+	}
 }
 
 // watch makes the budget reclaim memory from h, until stop is called.
@@ -66,12 +78,21 @@ func (b *budget) watch(h holder) (stop func()) {
 	}
 }
 
-// tryAcquire takes n bytes if they are free and no request waits.
-func (b *budget) tryAcquire(n int) bool { return b.bytes.TryAcquire(int64(n)) }
+// tryAcquire takes c if that is free and no request waits for it.
+func (b *budget) tryAcquire(c charge) bool {
+	if c.reads > 0 && !b.reads.TryAcquire(int64(c.reads)) {
+		return false
+	}
+	if !b.bytes.TryAcquire(int64(c.bytes)) {
+		b.release(charge{reads: c.reads})
+		return false
+	}
+	return true
+}
 
-// acquire waits for n bytes. Unless the request is ready, which means that its data has arrived, the wait may end with
-// [errDiverted].
-func (b *budget) acquire(ctx context.Context, n int, ready bool) error {
+// acquire waits for c. Unless the request is ready, which means that it is a WRITE whose data has arrived, the wait may
+// end with [errDiverted].
+func (b *budget) acquire(ctx context.Context, c charge, ready bool) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	w := &waiter{ready: ready, cancel: cancel}
@@ -79,23 +100,34 @@ func (b *budget) acquire(ctx context.Context, n int, ready bool) error {
 	b.waiters[w] = struct{}{}
 	if !b.reclaiming {
 		b.reclaiming = true
-		time.AfterFunc(reclaimInterval, b.reclaim)
+		time.AfterFunc(b.patience/reclaimsPerPatience, b.reclaim)
 	}
 	b.mu.Unlock()
+	defer func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		delete(b.waiters, w)
+	}()
 
-	err := b.bytes.Acquire(ctx, int64(n))
-	b.mu.Lock()
-	delete(b.waiters, w)
-	b.mu.Unlock()
-	if err != nil {
+	if c.reads > 0 {
+		defer time.AfterFunc(b.patience, func() { cancel(errDiverted) }).Stop()
+		if b.reads.Acquire(ctx, int64(c.reads)) != nil {
+			return context.Cause(ctx)
+		}
+	}
+	if b.bytes.Acquire(ctx, int64(c.bytes)) != nil {
+		b.release(charge{reads: c.reads})
 		return context.Cause(ctx)
 	}
 	return nil
 }
 
-func (b *budget) release(n int) {
-	if n > 0 {
-		b.bytes.Release(int64(n))
+func (b *budget) release(c charge) {
+	if c.bytes > 0 {
+		b.bytes.Release(int64(c.bytes))
+	}
+	if c.reads > 0 {
+		b.reads.Release(int64(c.reads))
 	}
 }
 
@@ -110,7 +142,7 @@ func (b *budget) reclaim() {
 	holders := slices.Collect(maps.Keys(b.holders))
 	b.mu.Unlock()
 
-	limit := time.Now().Add(-patience)
+	limit := time.Now().Add(-b.patience)
 	slow := slices.DeleteFunc(holders, func(h holder) bool { return !h.waitsSince(limit) })
 	if len(slow) > 0 {
 		b.divert() // first, or the memory would go to the next slow clients
@@ -118,7 +150,7 @@ func (b *budget) reclaim() {
 	for _, h := range slow {
 		h.yield()
 	}
-	time.AfterFunc(reclaimInterval, b.reclaim)
+	time.AfterFunc(b.patience/reclaimsPerPatience, b.reclaim)
 }
 
 // divert ends the wait of all requests that are not ready.

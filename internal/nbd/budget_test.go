@@ -13,7 +13,7 @@ import (
 
 // tight are limits under which two requests of 32 MiB use up the budget.
 func tight() nbd.Limits {
-	return nbd.Limits{PayloadMax: 32 << 20, BytesPerConn: 32 << 20, BytesTotal: 64 << 20, DrainTimeout: time.Hour}
+	return nbd.Limits{PayloadMax: 32 << 20, BytesPerConn: 32 << 20, BytesTotal: 64 << 20, DrainTimeout: time.Hour, Patience: time.Hour}
 }
 
 func largeDisk() *nbdtest.Disk {
@@ -30,7 +30,7 @@ func exhaust(t *testing.T, s *running, d *nbdtest.Disk) (release func()) {
 	unhold := d.Stall()
 	a, b := s.simple(t), s.simple(t)
 	a.request(read(1, 32<<20), nil)
-	b.request(read(1, 32<<20), nil)
+	b.request(write(1, 32<<20), make([]byte, 32<<20))
 	arrived(t, d, 2)
 	return func() {
 		unhold()

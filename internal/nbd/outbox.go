@@ -140,7 +140,7 @@ func (o *outbox) tryReserve(r *request) bool {
 	switch {
 	case o.exempt+n <= o.exemptMax:
 		o.exempt += n
-	case o.budget.tryAcquire(n):
+	case o.budget.tryAcquire(r.charge(n)):
 		r.inBudget = true
 	default:
 		return false
@@ -151,9 +151,9 @@ func (o *outbox) tryReserve(r *request) bool {
 
 // uncharge ends the reservation of a request's memory. It returns the bytes that the caller must give back to the
 // budget. The caller holds mu.
-func (o *outbox) uncharge(r *request) (budget int) {
+func (o *outbox) uncharge(r *request) (budget charge) {
 	if r.inBudget {
-		budget = r.memory
+		budget = r.charge(r.memory)
 	} else {
 		o.exempt -= r.memory
 	}
@@ -185,7 +185,7 @@ func (o *outbox) awaitBudget(ctx context.Context, r *request, ready bool) error 
 		o.waitingBytes = n
 		o.wakeWaiter = cancel
 		o.mu.Unlock()
-		err := o.budget.acquire(waiting, n, ready)
+		err := o.budget.acquire(waiting, r.charge(n), ready)
 		cancel()
 		o.mu.Lock()
 		o.wakeWaiter = nil
@@ -326,7 +326,7 @@ func (o *outbox) releaseTaken(err error) {
 	o.clearInterrupt()
 	budget := o.subtract(o.taken)
 	o.mu.Unlock()
-	if err != nil && budget > 0 {
+	if err != nil && budget.bytes > 0 {
 		o.budget.divert() // clients that leave before they count as slow must not hold up the queue either
 	}
 	o.release(o.taken)
@@ -337,14 +337,16 @@ func (o *outbox) releaseTaken(err error) {
 // subtract removes finished requests from the connection's counts of requests and bytes in flight, and wakes the
 // goroutines that wait for room. It returns the bytes that the caller must give back to the memory budget of all
 // connections. The caller holds mu.
-func (o *outbox) subtract(rs []*request) (budget int) {
+func (o *outbox) subtract(rs []*request) (budget charge) {
 	for _, r := range rs {
 		o.requests--
 		o.bytes -= r.weight
 		if r.atDevice {
 			o.atDevice--
 		}
-		budget += o.uncharge(r)
+		freed := o.uncharge(r)
+		budget.bytes += freed.bytes
+		budget.reads += freed.reads
 	}
 	o.recheckWaiter()
 	o.change.Broadcast()

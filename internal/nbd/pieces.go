@@ -152,7 +152,7 @@ func (o *outbox) sendCopies() error {
 func (o *outbox) readPiece(r *request) error {
 	position := int(r.Length) - r.unread
 	size := min(r.unread, position, pieceMax)
-	inBudget := size > pieceMin && o.budget.tryAcquire(memoryFor(size))
+	inBudget := size > pieceMin && o.budget.tryAcquire(r.charge(memoryFor(size)))
 	if !inBudget {
 		size = min(r.unread, pieceMin)
 	}

@@ -27,6 +27,14 @@ type request struct {
 	head     [64]byte
 }
 
+// charge returns what n bytes of memory for the request take of the budget.
+func (r *request) charge(n int) charge {
+	if r.Command == wire.CmdRead {
+		return charge{bytes: n, reads: n}
+	}
+	return charge{bytes: n}
+}
+
 // allocate gives a READ its buffer, and returns the place for the data.
 func (r *request) allocate() []byte {
 	r.buf = r.session.server.buffers.get(int(r.Length))

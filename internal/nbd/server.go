@@ -86,7 +86,7 @@ func New(c Config) *Server {
 		confine:      c.Confine,
 		metrics:      newMetrics(c.Registerer),
 		admission:    newAdmission(l),
-		budget:       newBudget(l.BytesTotal),
+		budget:       newBudget(l),
 		spool:        newSpool(c.Spool, 2*l.BytesTotal),
 		largeSockets: semaphore.NewWeighted(int64(l.largeSockets)),
 		buffers:      buffers{guard: c.Memory, pooledMax: memory.Cap(largestPayload, c.Memory.Budget().Requests/pooledPart)},

@@ -249,13 +249,32 @@ func TestSlowClientsDelayNobodyElse(t *testing.T) {
 func (l *lab) demandWholeBudget() {
 	l.t.Helper()
 	defer l.slow.Stall()()
-	for range labBudget/largest + 1 {
-		l.open("slow").request(read(1, largest), nil)
+	for _, c := range []struct {
+		request wire.Request
+		data    []byte
+		want    int
+	}{{read(1, largest), nil, labBudget / largest * 3 / 4}, {write(1, largest), make([]byte, largest), labBudget / largest}} {
+		for range labBudget / largest {
+			client := l.open("slow")
+			go func() { _, _ = client.conn.Write(append(c.request.Append(nil), c.data...)) }() // not all of it is read
+		}
+		synctest.Wait()
+		if got := len(l.slow.Arrived()); got != c.want {
+			l.t.Errorf("the budget has room for %d requests, want %d", got, c.want)
+		}
 	}
-	synctest.Wait()
-	if got := len(l.slow.Arrived()); got != labBudget/largest {
-		l.t.Errorf("the budget has room for %d requests", got)
-	}
+}
+
+// The server cannot know yet whether these clients will accept their replies.
+func TestReadsAtASlowDeviceDelayNobodyElse(t *testing.T) {
+	inLab(t, nil, func(l *lab) {
+		time.AfterFunc(time.Minute, l.slow.Stall())
+		for range 24 {
+			l.open("slow").request(read(1, largest), nil)
+		}
+		l.demandPrompt()
+		time.Sleep(time.Minute)
+	})
 }
 
 // Once unread replies have used up a connection's allowance, its small requests count towards the budget.
