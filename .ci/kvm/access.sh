@@ -75,7 +75,7 @@ only_own_disks() {
 	local host guest got own
 	: >"$work/answers"
 	for host in east west; do
-		eventually prints $host "$OPERATOR status" "^gateway at $host: in $1"
+		eventually prints $host "$OPERATOR status" "^gateway at [a-z, ]*$host[a-z, ]*: in $1"
 		echo "$host listens at" $(listeners $host)
 		own=$(for guest in ${GUESTS_AT[$host]}; do printf "$guest gets %s at $GATEWAY_NBD\n" "${DISKS[@]}" | grep "/$guest/"; done)
 		got=$(try_listeners $host)
