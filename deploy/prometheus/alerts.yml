@@ -234,7 +234,7 @@ groups:
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guestbook_damaged"})
         labels: { severity: critical, condition: guestbook_damaged }
         annotations:
-          summary: "{{ $labels.subject }} at {{ $labels.site }}: a guestbook was damaged and is begun anew, so it does not know which keys and peers were revoked before"
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a guestbook was damaged, and the new one does not know which keys and peers were revoked before"
           description: "Check that host's disk. If you have just restored the site, check its keys and peers. Then run `tidemark access compare --accept`."
           runbook: docs/operate/monitoring.md#alerts
       - alert: GateDown

@@ -75,7 +75,7 @@ func TestServicesAndGateStayOutOfAnotherSite(t *testing.T) {
 
 	east.Gate.Kill()
 	east.Gate = east.RunUnit("tidemark-gate.service")
-	awaitLogged(t, filepath.Join(east.Dir, "tidemark-gate.log"), "if the site was made anew")
+	awaitLogged(t, filepath.Join(east.Dir, "tidemark-gate.log"), "if that is your new site")
 	other.Server.Stop(t)
 	east.StartNATS()
 	east.Gate = east.RunUnit("tidemark-gate.service")

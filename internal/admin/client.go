@@ -71,6 +71,12 @@ type Config struct {
 	Err error
 }
 
+// Pinned returns cfg with a pin, so that all its clients stay with the first site that one of them reaches.
+func (cfg Config) Pinned() Config {
+	cfg.Pin = cmp.Or(cfg.Pin, new(bus.Pin))
+	return cfg
+}
+
 // Client sends requests to one site. It connects on first use, so that a command reports a malformed name before a
 // connection error.
 type Client struct {
@@ -86,10 +92,7 @@ type Client struct {
 }
 
 // New returns a client that is not connected yet. The caller must close it.
-func New(cfg Config) *Client {
-	cfg.Pin = cmp.Or(cfg.Pin, new(bus.Pin))
-	return &Client{cfg: cfg}
-}
+func New(cfg Config) *Client { return &Client{cfg: cfg.Pinned()} }
 
 // Borrow returns a client for another goroutine, which uses this one's connection and leaves it open.
 func (c *Client) Borrow() *Client { return &Client{cfg: c.cfg, bus: c.bus, borrowed: c.bus != nil} }

@@ -1,7 +1,6 @@
 package guest
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -24,7 +23,6 @@ import (
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/stream/bus"
 )
 
 const (
@@ -99,7 +97,7 @@ func (r *reporter) run(ctx context.Context, find func() ([]admin.Config, error))
 
 	var group sync.WaitGroup
 	for _, site := range sites {
-		site.Pin = cmp.Or(site.Pin, new(bus.Pin)) // each round has a new client
+		site = site.Pinned() // each round has a new client
 		group.Go(func() {
 			var failure lastFailure
 			warn := func(err error) {

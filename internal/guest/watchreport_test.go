@@ -6,13 +6,12 @@ import (
 
 	"tidemark/internal/admin"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/stream/bus"
 )
 
 func TestWatcherReportsOnlyToItsOwnSite(t *testing.T) {
 	t.Parallel()
 	address := sitetest.NewAddress(t, sitetest.Start(t, "east"))
-	site := admin.Config{URL: address.URL, Pin: new(bus.Pin)}
+	site := admin.Config{URL: address.URL}.Pinned()
 	first := admin.New(site)
 	if _, err := first.Connect(); err != nil {
 		t.Fatal(err)

@@ -17,7 +17,7 @@
 //	gateway              find directories and images; connect to their owners
 //	driver               as a gateway; manage directories, images and snapshots; evict clients
 //	drill                as a monitor; read guests' records; make and remove the clones of drills; report results
-//	gate                 read POOLS and DIRECTORIES, which list the peers of each pool; say whom it admits
+//	gate                 read POOLS and DIRECTORIES, which list the peers of each pool; list the admitted keys
 //	peer                 in the pools that it shares: look up directories, copy them, follow their
 //	                     journals. Nothing else, and it publishes into no stream
 //	former peer          find out that it is no longer a peer, and acknowledge that

@@ -214,7 +214,7 @@ func Monitor(string) Grant {
 }
 
 // UserSync returns the grant of the process that keeps the users of an external NATS server up to date (package
-// usersync). It reads the peers of each pool and the invited keys, says whom its server admits, and publishes no fact.
+// usersync). It reads the peers of each pool and the invited keys, says which keys its server admits, and publishes no fact.
 func UserSync(string) Grant {
 	return Grant{
 		Name:    "gate",

@@ -104,7 +104,7 @@ func (b *guestbook) adopt(theirs []api.Principal, own map[string]string) {
 }
 
 // accept takes the admitted users as the right ones. That leaves out a replaced key of an own user, which a restart
-// replaces again. The site's key for its peers admits nobody here, and may have been put back on purpose.
+// replaces again. The site's key for its peers gives no access here, and may have been put back on purpose.
 func (b *guestbook) accept(admitted []api.Principal) {
 	b.Accepted = append(b.Accepted, b.KeptOut...)
 	b.KeptOut = nil
@@ -143,7 +143,7 @@ func (b guestbook) changes(own map[string]string) []api.AccessChange {
 	for _, p := range b.Renewed {
 		if own[p.Name] != p.Key {
 			p.Key = own[p.Name]
-			do := "the restored key had been replaced, so there is a new one: give its file to those who use it"
+			do := "the restored key had been replaced, so there is a new one: give its file to the key's users"
 			all = append(all, api.AccessChange{Principal: p, Change: api.AccessRekeyed, Do: do})
 		}
 	}

@@ -9,8 +9,8 @@
 // A snapshot of POOLS carries the chain of the messages that it replaces, so the comparison outlasts a compaction. It
 // is impossible only if messages that this node has never read were purged meanwhile; the log is then trusted.
 //
-// Each node of a cluster, and each gate, has a guestbook of its own. At their start they tell each other whom they keep
-// out, because one of them may be new, or may have been down at the revocation. If all guestbooks are lost or damaged,
+// Each node of a cluster, and each gate, has a guestbook of its own. At their start they tell each other which users they
+// keep out, because one of them may be new, or may have been down at the revocation. If all guestbooks are lost or damaged,
 // the log is trusted. Replicas that are ahead of their primary then show up as a split brain.
 package restoreguard
 
@@ -65,10 +65,10 @@ type Config struct {
 
 // Guard maintains the guestbook, and compares it with the site's log.
 type Guard struct {
-	cfg     Config
-	judged  chan struct{} // closed once the log has been compared with the guestbook
-	ready   chan struct{} // closed once the other guestbooks have been asked too
-	changed wait.Signal
+	cfg      Config
+	compared chan struct{} // closed once the log has been compared with the guestbook
+	ready    chan struct{} // closed once the other guestbooks have been asked too
+	changed  wait.Signal
 
 	mu       sync.Mutex // guards the fields below
 	file     string
@@ -78,7 +78,7 @@ type Guard struct {
 	chain    events.MessageChain
 	current  bool // users reflects the end of POOLS
 	wentBack bool // the log does not continue the guestbook's, which has not recorded that yet
-	// barred are the users that are kept out. One that has left the log stays here, because whoever enforces this list
+	// barred are the users that are kept out. One that has left the log stays here, because package usersync
 	// reads the log by itself, and may not have seen that yet.
 	barred []api.Principal
 }
@@ -86,7 +86,7 @@ type Guard struct {
 // New returns a Guard with the guestbook loaded.
 func New(cfg Config) *Guard {
 	g := &Guard{
-		cfg: cfg, file: cfg.File, users: grants.NewPeerUsers(cfg.Name), judged: make(chan struct{}), ready: make(chan struct{}),
+		cfg: cfg, file: cfg.File, users: grants.NewPeerUsers(cfg.Name), compared: make(chan struct{}), ready: make(chan struct{}),
 	}
 	book, err := loadNewest(cfg.File, cfg.Fallback)
 	if book.Site == cfg.Site { // or else it belongs to an earlier site in this folder
@@ -95,7 +95,7 @@ func New(cfg Config) *Guard {
 	g.book.Site = cfg.Site
 	if err != nil {
 		g.book.Damaged = err.Error()
-		cfg.Log.Error("the guestbook is begun anew: if the site was restored just now, revoked keys are admitted", "error", err)
+		cfg.Log.Error("the guestbook is replaced by a new one: if the site was restored just now, revoked keys are admitted", "error", err)
 	}
 	g.book.renew(cfg.Renewed)
 	g.barred = g.book.replacedAmong(cfg.Own)
@@ -116,7 +116,7 @@ func (g *Guard) KeptOut() (users []api.Principal, changed <-chan struct{}) {
 func (g *Guard) KeepsOut(peer events.PeerAdded) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), shareTimeout)
 	defer cancel()
-	wait.Receive(ctx, g.judged)
+	wait.Receive(ctx, g.compared)
 	users, _ := g.KeptOut()
 	return has(users, grants.PrincipalOf(peer))
 }
@@ -145,7 +145,7 @@ func (g *Guard) Run(ctx context.Context) error {
 // before it asks, so that two which start together do not miss each other.
 func (g *Guard) share(ctx context.Context) error {
 	ready := sync.OnceFunc(func() { close(g.ready) })
-	if !wait.Receive(ctx, g.judged) {
+	if !wait.Receive(ctx, g.compared) {
 		return nil
 	}
 	select {
@@ -168,7 +168,7 @@ func (g *Guard) share(ctx context.Context) error {
 	defer cancel()
 	all, err := api.AccessKeptOut.Call(asking, nc, g.adopt(api.KeptOut{}))
 	if err != nil && ctx.Err() == nil {
-		g.cfg.Log.Warn("the other guestbooks were not asked whom they keep out", "error", err)
+		g.cfg.Log.Warn("the other guestbooks were not asked which users they keep out", "error", err)
 	}
 	for _, theirs := range all {
 		g.adopt(theirs)
@@ -301,9 +301,9 @@ func (g *Guard) onCaughtUp() {
 			"kept_out", len(g.book.KeptOut))
 	}
 	select {
-	case <-g.judged:
+	case <-g.compared:
 	default:
-		close(g.judged)
+		close(g.compared)
 	}
 }
 

@@ -154,7 +154,7 @@ func TestGuestbooksTellEachOther(t *testing.T) {
 	demandKeptOut(t, "with a key that another node knows as replaced", fresh, "operator")
 }
 
-func TestDamagedGuestbookLocksNobodyOut(t *testing.T) {
+func TestDamagedGuestbookLocksNoUserOut(t *testing.T) {
 	for name, damage := range map[string]func(string) string{
 		"cut off":         func(text string) string { return text[:len(text)/2] },
 		"zeroed":          func(text string) string { return strings.Repeat("\x00", len(text)) },

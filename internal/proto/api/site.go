@@ -96,7 +96,7 @@ type Identity struct {
 	Name string `json:"name"`
 }
 
-// AccessKeptOut tells each process with a guestbook whom the sender keeps out, and asks whom that process keeps out.
+// AccessKeptOut tells each process with a guestbook which users the sender keeps out, and asks for its list.
 var AccessKeptOut = ofEach[KeptOut, KeptOut]("site.kept-out", V07, Repeatable)
 
 // KeptOut lists the users that a restore has brought back, and that no operator has accepted.

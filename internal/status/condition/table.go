@@ -142,7 +142,7 @@ func siteRows() []Condition {
 		Do:      "Run `tidemark access compare`, and undo or accept what it lists.",
 	}, {
 		Name: GuestbookDamaged, Rank: Broken, From: Nodes, Alert: "GuestbookDamaged",
-		Summary: "a guestbook was damaged and is begun anew, so it does not know which keys and peers were revoked before",
+		Summary: "a guestbook was damaged, and the new one does not know which keys and peers were revoked before",
 		Do:      "Check that host's disk. If you have just restored the site, check its keys and peers. Then run `tidemark access compare --accept`.",
 	}, {
 		Name: GateDown, Rank: Grave, From: Nodes, Alert: "GateDown", For: time.Minute,

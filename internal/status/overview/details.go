@@ -162,7 +162,7 @@ func accessWarnings(all []api.AccessReport) (found []Warning) {
 	for _, g := range all {
 		if g.Damaged != "" {
 			do := hints.Do("check that host's disk, and see how to end this", hints.Here("access", "compare"))
-			found = append(found, Warn(condition.GuestbookDamaged, Named(g.Node), "its guestbook is begun anew: "+g.Damaged, do))
+			found = append(found, Warn(condition.GuestbookDamaged, Named(g.Node), "it has begun a new guestbook: "+g.Damaged, do))
 		}
 		if g.Restored {
 			differences := quantity.Count(len(g.Changes), "peer, token or key differs", "peers, tokens or keys differ")

@@ -81,8 +81,8 @@ func (p *Pin) admits(server string) bool {
 	return p.site.UUID == "" || slices.Contains(p.servers, server)
 }
 
-// followKey forgets the site if it was learned with another key. An operator who gives a running process the key of a
-// new site, as after a lost site was built again, has chosen that site.
+// followKey forgets the site if it was learned with another key. By giving a running process the key of a new site,
+// as after a lost site was built again, an operator has chosen that site.
 func (p *Pin) followKey(key string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -93,7 +93,7 @@ func (p *Pin) followKey(key string) {
 	}
 }
 
-// note judges the answer of a server, which was asked with key. A zero answer stands for a site that only its key
+// note checks the answer of a server, which was asked with key. A zero answer stands for a site that only its key
 // vouches for.
 func (p *Pin) note(server, key string, answer api.Identity) error {
 	p.mu.Lock()

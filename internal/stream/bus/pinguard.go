@@ -168,7 +168,7 @@ type dialFunc func() (net.Conn, error)
 // Dial implements [nats.CustomDialer].
 func (f dialFunc) Dial(string, string) (net.Conn, error) { return f() }
 
-// peekServer returns the id in the line with which a server greets, before TLS too. The returned connection, which is
+// peekServer returns the id in a server's first line, which comes before TLS too. The returned connection, which is
 // never nil, yields that line again.
 func peekServer(conn net.Conn, timeout time.Duration) (_ net.Conn, id string, err error) {
 	if err := conn.SetReadDeadline(time.Now().Add(timeout)); err != nil {

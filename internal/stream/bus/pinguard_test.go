@@ -23,7 +23,7 @@ func TestLoginURLs(t *testing.T) {
 	}
 }
 
-func TestOnlyANewKeyChoosesANewSite(t *testing.T) {
+func TestOnlyAnotherKeyChoosesAnotherSite(t *testing.T) {
 	var pin Pin
 	east, rebuilt := api.Identity{UUID: "1", Name: "east"}, api.Identity{UUID: "2", Name: "east"}
 	if err := pin.note("a", "K1", east); err != nil {

@@ -261,7 +261,7 @@ func (u *usersUpdater) run(ctx context.Context, c *cli, own []grants.User) error
 	credentials := bus.Config{Name: "tidemark gate", URL: to.URL(), Creds: to.Creds, CA: to.CA, Pin: pin, Log: u.log, PeerUser: true}
 	b, err := admin.ConnectRetry(ctx, credentials, c.timeout)
 	if errors.Is(err, bus.ErrOtherSite) {
-		return fmt.Errorf("%w; if the site was made anew, remove %s", err, guestbook)
+		return fmt.Errorf("%w; if that is your new site, remove %s", err, guestbook)
 	}
 	if err != nil {
 		return err

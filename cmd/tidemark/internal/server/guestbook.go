@@ -42,7 +42,7 @@ func (cfg *Config) guestbookFile() (string, error) {
 func (cfg *Config) fallbackGuestbook() string { return filepath.Join(cfg.data, "guests") }
 
 // dropReplacedKeys deletes the files of built-in keys that the guestbook knows as replaced, so that the process makes
-// new ones. Such a file has come back with a backup, and whoever it was taken from may still have a copy.
+// new ones. Such a file has come back with a backup, and its former holder may still have a copy.
 func (c *credentials) dropReplacedKeys(cfg *Config) error {
 	book, err := cfg.guestbookFile()
 	if err != nil {
@@ -88,7 +88,7 @@ func (p *process) openGuestbook(ctx context.Context) error {
 		Site: p.node.Site.UUID, Name: p.node.Site.Name, Node: p.node.Name, Own: own, Renewed: p.creds.renewed,
 	}
 	for _, was := range cfg.Renewed {
-		cfg.Log.Warn("a restored key had been replaced, so it is replaced again: give the new file to those who use it", "key", was.Name+keyExtension)
+		cfg.Log.Warn("a restored key had been replaced, so it is replaced again: give the new file to the key's users", "key", was.Name+keyExtension)
 	}
 	// A single embedded server needs no other guestbook, and its users should not wait for one. Its policy service may
 	// run elsewhere, but then it has no say about the server's users.
