@@ -133,7 +133,7 @@ func (d *directory) keepOpen(ctx context.Context, reason events.TagReason) {
 		case ctx.Err() != nil:
 			d.end(err)
 			return host.StopReopening()
-		case isFenced(err):
+		case isFenced(err) && !d.stoppedByStray(ctx, err):
 			d.enterFenced(err)
 			<-ctx.Done()
 			return host.StopReopening()

@@ -104,6 +104,7 @@
 //
 //   - An append finds another writer's entry: the directory is fenced. The batch's writes fail, and the sessions are
 //     closed.
+//   - An append finds a stray instead (strays.go): the directory fails, and opens again after a reset of its journal.
 //   - A commit position is refused because policy has fenced this node, or a claim finds the fence: the directory is
 //     fenced. The agent finds the same in INSTANCES, releases everything, and returns as a new incarnation.
 //   - A disk or the log is full: writes wait for at most Timeouts.Full, and then get ENOSPC. The directory stays open,

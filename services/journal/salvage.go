@@ -220,7 +220,8 @@ func (d *dirResources) describeLoss(ctx context.Context, c offlineCopy) (api.Jou
 	lost := d.describeContents(state)
 	// Writes are lost if the journal reaches or once reached beyond the copy. They are also lost if the front log, a local
 	// file from which writes are acknowledged early, had entries that the journal may lack.
-	lost.Lost = state.Last > sequence || until > mark.Position || frontLost(d.checkFrontSettled(c))
+	hasMore := state.Last > sequence && !isStray(ctx, c.log, sequence+1)
+	lost.Lost = hasMore || until > mark.Position || frontLost(d.checkFrontSettled(c))
 	if lost.Lost {
 		lost.After = mark.Position
 		lost.Until = max(until, mark.Position+1)

@@ -3,6 +3,7 @@ package follow
 import (
 	"errors"
 
+	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/feed"
@@ -67,7 +68,8 @@ func MustStartOver(err error) bool {
 func IsBroken(err error) bool {
 	var diverged *store.DivergedError
 	var mismatch *store.MismatchError
-	journalUnfit := errors.Is(err, applier.ErrLostTail) || errors.Is(err, applier.ErrDiverged) || errors.Is(err, bus.ErrRolledBack)
+	journalUnfit := errors.Is(err, applier.ErrLostTail) || errors.Is(err, applier.ErrDiverged) || errors.Is(err, bus.ErrRolledBack) ||
+		errors.Is(err, events.ErrCorrupt)
 	cannotApply := errors.Is(err, store.ErrNoRestorePoint) || errors.As(err, &diverged) || errors.As(err, &mismatch)
 	return journalUnfit || cannotApply || fault.CodeOf(err) == fault.Corrupt
 }

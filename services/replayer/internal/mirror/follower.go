@@ -292,8 +292,8 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 
 // followAll follows the directory's source, whichever site that is, and retries after failures until ctx ends. It first
 // carries out a pending resync. It returns an error only if the open copy cannot continue: because the copy must be
-// filled again ([follow.ErrStartOver]), because it must be reopened (errRewound, errReplaced), or because this node was
-// fenced.
+// filled again ([follow.ErrStartOver]), because it must be reopened (errRewound, errReplaced), because its journal is
+// broken, or because this node was fenced.
 func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
 	if f.Dir.ResyncDue(own.Store) {
 		resync := f.resyncHealthy
@@ -318,7 +318,7 @@ func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
 			f.Slot.Release()
 		}
 
-		if errors.Is(err, errRewound) { // the copy must be reopened
+		if errors.Is(err, errRewound) || errors.As(err, new(follow.BrokenError)) { // the copy must be reopened
 			return err
 		}
 		if ctx.Err() != nil {
@@ -393,7 +393,9 @@ func (r *handoverRetries) take(err error) bool {
 
 // followOne follows one source until ctx ends, the link is lost, or the histories diverge.
 func (f *Follower) followOne(ctx context.Context, own *follow.Copy) error {
-	if err := own.RecoverEnd(ctx); err != nil {
+	if err := own.RecoverEnd(ctx); errors.Is(err, events.ErrCorrupt) { // no append gets past that message
+		return follow.BrokenError{Err: err}
+	} else if err != nil {
 		return err
 	}
 	src, err := f.Selector.Find(ctx, own)
