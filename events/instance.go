@@ -68,7 +68,20 @@ type Traits struct {
 	// Ends is set by a release that supports [DirectoryEnd], [DirectoryRenamed], [MirrorDefaultsSet] and
 	// [PeerAdded].Bandwidth.
 	Ends bool `json:"ends,omitempty"`
+	// Level is the protocol level of the node's release.
+	Level Level `json:"level,omitempty"`
 }
+
+// Level is a protocol level: what a release understands. Release 0.6.0 announces none, which counts as zero.
+type Level uint16
+
+// The levels.
+const (
+	// LevelPasses sends and checks passes, and reads another site's journal through its host; see [PairingKeys].
+	LevelPasses Level = 1
+	// LevelNewest is the level of this release.
+	LevelNewest = LevelPasses
+)
 
 // FormerIncarnations is how many ended incarnations of each instance a site remembers, and so refuses to add again.
 const FormerIncarnations = 16

@@ -115,6 +115,8 @@ type PeerAdded struct {
 	// Bandwidth caps the bytes per second of the feeds and syncs from the peer, over all pools; zero: no cap. Releases up
 	// to 0.4.0 ignore it.
 	Bandwidth uint64 `json:"bandwidth,omitempty"`
+	// AcceptRepairs is set if an operator lets a peer that only receives send the content of bad blocks.
+	AcceptRepairs bool `json:"accept_repairs,omitempty"`
 }
 
 // PairingKeys says how two sites log in at each other. A site's pairing key is a key that the site uses at a single
@@ -127,6 +129,12 @@ type PairingKeys struct {
 	PairingKeyOnly bool `json:"pairing_key_only,omitempty"`
 	// DialsWithPairingKey is set while this site logs in at the peer with its own pairing key.
 	DialsWithPairingKey bool `json:"dials_with_pairing_key,omitempty"`
+	// PassHash is the hash of the peer's pass, a secret that its followers send with their requests. While it is set, a
+	// request in the peer's name needs that pass. Only the peer's signed hello changes it.
+	PassHash string `json:"pass_hash,omitempty"`
+	// Confined is set once all nodes of both sites have been at [LevelPasses]. The peer then may send nothing to this
+	// site's JetStream. That protects this site from the peer, so no hello clears it.
+	Confined bool `json:"confined,omitempty"`
 }
 
 // PoolThere returns the pool's name at the peer.

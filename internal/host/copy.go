@@ -249,7 +249,9 @@ func (c *Copy) Catalog() Catalog {
 // is called when a follower reports changed [events.HistoryStarts].
 func (c *Copy) Reports(started func()) followers.Reports {
 	s := c.Dir.Service
-	return followers.Reports{Bus: s.Bus, Site: s.Node.Site.UUID, Directory: c.Dir.ID, Followers: s.Followers, Started: started}
+	return followers.Reports{
+		Bus: s.Bus, Site: s.Node.Site.UUID, Pool: c.Dir.Name.Pool, Directory: c.Dir.ID, Followers: s.Followers, Started: started,
+	}
 }
 
 // Describe fills in the fields of s that concern the copy, its journal and its features. All marks are from the same

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host"
+	"tidemark/internal/host/followers"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -122,6 +123,7 @@ func TestSyncSource(t *testing.T) {
 	site := sitetest.Start(t, "east")
 	known := &admitted{marks: map[string]events.Mark{}, gone: map[string]bool{}}
 	serve(t, site, source.Server{
+		Senders: followers.NewTracker(site.Node),
 		Catalog: own, Site: "uuid", Stream: "JOURNAL_x", Complete: func() bool { return true }, Followers: known,
 		Compaction: host.NewCompaction(own.Store.Compactor(), func() bool { return true }),
 	}.Handlers())

@@ -113,7 +113,10 @@ func (h *hindrances) recordAnswer(site string, err error) {
 
 // explain answers [api.SyncExplain], with which a replica reports its hindrance, and records the report. The request
 // does not count as contact with the replica, because the replica receives no entries through it.
-func (od *openDirectory) explain(_ context.Context, e api.Explanation) (api.Nothing, error) {
+func (od *openDirectory) explain(ctx context.Context, e api.Explanation) (api.Nothing, error) {
+	if err := od.res.followers.CheckSender(ctx, od.Dir.Name.Pool, e.Site); err != nil {
+		return api.Nothing{}, err
+	}
 	if err := od.res.followers.Admit(od.Dir.Name.Pool, e.Site); err != nil {
 		return api.Nothing{}, err
 	}

@@ -324,6 +324,90 @@ func TestJoinUnderASourcesUUIDNeedsItsSignature(t *testing.T) {
 	call(west.world, api.PeerImport, api.PeerImportRequest{Pool: "web", Token: east.webToken()})
 }
 
+// joinAs returns the request with which the holder of a token for the pool web states a site's UUID and key.
+func joinAs(t *testing.T, token string, site *peerSite) api.JoinRequest {
+	t.Helper()
+	id, _ := content(t, token)["token"].(string)
+	secret, _ := content(t, token)["secret"].(string)
+	return api.JoinRequest{
+		Pool: "web", Token: id, Secret: secret, Site: site.node.Site.Name, UUID: site.uuid(), Direction: events.ReceiveOnly, Key: site.dialer.Public(),
+	}
+}
+
+// Such a join would have the pool admit west's site key, whose logins any other peer of west can relay.
+func TestJoinWithoutAnAddressNeedsThePeersSignature(t *testing.T) {
+	t.Parallel()
+	east, west := keyedSite(t, "east"), keyedSite(t, "west")
+	token := east.webToken()
+	for _, k := range []events.PairingKeys{{PairingKey: west.keyAt(east).Public(), PairingKeyOnly: true}, {}} {
+		east.record("vms", west, events.SendOnly, k)
+		east.refused(fault.Denied, api.PeerJoin, joinAs(t, token, west), "nothing proves")
+	}
+}
+
+// West still admits east, so east must not log in at another address with its pairing key for west's UUID.
+func TestJoinUnderTheUUIDOfAPeerThatWasNotTold(t *testing.T) {
+	t.Parallel()
+	east, west, north := keyedSite(t, "east"), keyedSite(t, "west"), keyedSite(t, "north")
+	west.stop()
+	east.record("vms", west, events.ReceiveAndSend, events.PairingKeys{DialsWithPairingKey: true})
+	call(east.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "west"})
+	join := joinAs(t, east.webToken(), west)
+	join.Key, join.Direction, join.URL, join.Auth = north.dialer.Public(), events.ReceiveAndSend, north.server.URL(), true
+	east.refused(fault.Denied, api.PeerJoin, join, "mirror peer remove vms "+west.uuid()+" --forget")
+
+	call(east.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: west.uuid(), Forget: true})
+	call(east.world, api.PeerJoin, join)
+}
+
+// North has paired with west under east's UUID, and so gets the logins that west would use at east.
+func TestImportAdmitsNoKeyThatAnImpostorCanRelay(t *testing.T) {
+	t.Parallel()
+	east, west, north := keyedSite(t, "east"), keyedSite(t, "west"), keyedSite(t, "north")
+	west.publish(events.StreamPools, &events.PeerAdded{
+		Pool: "vms", Peer: east.uuid(), Site: "north", Direction: events.ReceiveOnly, Key: north.dialer.Public(), At: 1,
+		URL: north.server.URL(), Auth: true, DialsWithPairingKey: true,
+	})
+	call(west.world, api.PoolCreate, api.Pool{Pool: "web"})
+	west.refused(fault.Denied, api.PeerImport, api.PeerImportRequest{Pool: "web", Token: east.webToken()}, "nothing proves")
+	if east.keysOf("web").PairingKey == west.keyAt(east).Public() {
+		t.Error("east admits the key with which west logs in at north")
+	}
+}
+
+// A peer may take its pass back, as when a node of release 0.6.0 returns. It cannot get its access to JetStream back.
+func TestPeerStaysConfined(t *testing.T) {
+	t.Parallel()
+	east, west := keyedSite(t, "east"), keyedSite(t, "west")
+	run := func(s *peerSite, incarnation string, level events.Level) {
+		s.publish(events.StreamInstances, &events.InstanceAdded{
+			Node: "other", Service: events.ServiceReplayer, Incarnation: incarnation, PairingKeys: true, Level: level,
+		})
+	}
+	await := func(what string, hasPass, confined bool) {
+		t.Helper()
+		east.eventually(what, func() bool {
+			k := east.keysOf("vms")
+			return k.PairingKeyOnly && (k.PassHash != "") == hasPass && k.Confined == confined
+		})
+	}
+	run(west, "1", 0)
+	west.eventually("west knows its node", func() bool { return len(call(west.world, api.SiteInfo, api.Nothing{}).Instances) == 1 })
+	west.follows(east.world, events.ReceiveOnly)
+	west.awaitContact("east is reached", reached)
+	await("west is not confined yet", false, false)
+	run(west, "2", events.LevelPasses)
+	await("west is confined", true, true)
+	run(west, "3", 0)
+	await("west needs no pass", false, true)
+
+	call(west.world, api.PoolCreate, api.Pool{Pool: "web"})
+	call(west.world, api.PeerImport, api.PeerImportRequest{Pool: "web", Token: east.webToken(), Direction: events.ReceiveOnly})
+	if !east.keysOf("web").Confined {
+		t.Error("a further pool has opened JetStream to west")
+	}
+}
+
 // Where NATS requires no keys, each process of a site may have made its own.
 func TestOpenSitesPairAgainUnderAnotherKey(t *testing.T) {
 	t.Parallel()

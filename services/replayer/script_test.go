@@ -299,7 +299,8 @@ func (s *script) want(name string) []byte {
 func (s *script) handlers() []rpc.Handler {
 	server := func() source.Server {
 		return source.Server{
-			ID: eastID, Store: s.replica, Site: "east", Stream: s.stream().Name,
+			Senders: followers.NewTracker(s.at.Node),
+			ID:      eastID, Store: s.replica, Site: "east", Stream: s.stream().Name,
 			Complete: func() bool { return true }, Followers: s,
 			Compaction: s.compaction,
 		}

@@ -23,12 +23,17 @@ func blockOf(text string) []byte {
 	return append([]byte(text), make([]byte, store.BlockSize-len(text))...)
 }
 
-// newOneWayPair starts two sites of which west follows east, and east cannot reach west.
+// newOneWayPair starts two sites of which west follows east, and east cannot reach west but accepts its repairs.
 func newOneWayPair(t testing.TB) (east, west *party) {
+	t.Helper()
+	return newReceivingPair(t, true)
+}
+
+func newReceivingPair(t testing.TB, acceptRepairs bool) (east, west *party) {
 	t.Helper()
 	east, west = newParty(t, "east", eastID), newParty(t, "west", westID)
 	for p, peer := range map[*party]*events.PeerAdded{
-		east: {Pool: "vms", Peer: west.at.Node.Site.UUID, Site: "west", Direction: events.SendOnly},
+		east: {Pool: "vms", Peer: west.at.Node.Site.UUID, Site: "west", Direction: events.SendOnly, AcceptRepairs: acceptRepairs},
 		west: {Pool: "vms", Peer: east.at.Node.Site.UUID, Site: "east", Direction: events.ReceiveOnly, URL: east.at.Server.URL()},
 	} {
 		for _, fact := range []events.Fact{&events.MirrorEnabled{Pool: "vms"}, peer} {
@@ -268,6 +273,19 @@ func TestSourceTakesNoOtherBytesFromAPeer(t *testing.T) {
 	stranger := source.VerifyRepairRequest{Site: "stranger", Offer: west.offerOf(0, blockOf("first"), store.BlockGood)}
 	if _, err := ask(east, source.VerifyRepair, stranger); err == nil || bytes.Equal(east.firstStored(), blockOf("first")) {
 		t.Errorf("from a site that is no peer: %v", err)
+	}
+}
+
+// A checksum can be forged, so even bytes that pass it are not taken from a peer that the operator has not named.
+func TestSourceTakesNoBlockFromAPeerThatOnlyReceives(t *testing.T) {
+	t.Parallel()
+	east, west := newReceivingPair(t, false)
+	withTwoBlocks(east, west)
+	east.flip([]byte("first"))
+	request := source.VerifyRepairRequest{Site: west.at.Node.Site.UUID, Offer: west.offerOf(0, blockOf("first"), store.BlockGood)}
+	_, err := ask(east, source.VerifyRepair, request)
+	if err == nil || !strings.Contains(err.Error(), "mirror peer set vms west --accept-repairs") || bytes.Equal(east.firstStored(), blockOf("first")) {
+		t.Errorf("east has %.6s: %v", east.firstStored(), err)
 	}
 }
 

@@ -31,11 +31,10 @@
 //     that creates journals may do so under any name, and is denied the operations that would change the site's own
 //     streams. A peer is granted each journal by name.
 //   - A user that may create a consumer can have the server deliver to any subject (a push consumer). Services and
-//     operators may, and are trusted that far. A peer may for the journals that it follows; see [Peer].
-//   - The server does not check reply subjects. A user that may send it any request can have the reply delivered to a
-//     stream, or to a command of the server. So a user must never be able to get a reply whose content it has chosen.
-//     And users outside the site, or with read-only access, may send no request that is answered with an empty message,
-//     because that is a command to delete. See restrictedRead, and docs/operate/security.md for the remaining risk.
+//     operators may, and are trusted that far. So is the gate, which writes the server's list of users.
+//   - JetStream answers at any reply subject but its own, and so also at a stream's. Therefore only those trusted users
+//     may send it requests, and for one release the peers in compat.go. The services answer the other users, and
+//     refuse such reply subjects (rpc.Answerable).
 //
 // A user that reads a stream is also notified when the stream has a new leader, and continues there.
 //

@@ -98,9 +98,11 @@ var attempts = []struct {
 		grants.Peer("east", "vms", directory(mine, "/prod")),
 		[]string{
 			"tidemark.api.shared.vms.resolve", "tidemark.api.holder." + mine + ".sync.begin",
-			"$JS.API.CONSUMER.CREATE.JOURNAL_vms_prod_" + mine + ".c", "$JS.API.STREAM.MSG.GET.JOURNAL_vms_prod_" + mine,
+			api.HostSubject(mine, source.SyncJournal),
 		},
 		[]string{
+			"$JS.API.CONSUMER.CREATE.JOURNAL_vms_prod_" + mine + ".c", "$JS.API.STREAM.MSG.GET.JOURNAL_vms_prod_" + mine,
+			api.HostSubject(api.Inside(mine), source.SyncBegin), api.HostSubject(api.Inside(mine), api.PositionReport),
 			"tidemark.api.shared.other.resolve", "tidemark.api.directory.list", "tidemark.api.pool.list", "tidemark.api.peer.token",
 			"tidemark.api.holder." + mine + ".image.remove", "tidemark.api.holder." + mine + ".journal.reset",
 			"tidemark.api.holder." + mine + "@n.sync.begin",

@@ -312,9 +312,9 @@ func (u *PeerUsers) Users(now events.Instant) (users []User, next events.Instant
 			}
 			for _, key := range loginKeys(peer) {
 				user := of(key)
-				user.grants = append(user.grants, u.poolGrant(name, p))
+				user.grants = append(user.grants, u.poolGrant(p, peer))
 				user.hellos = append(user.hellos, hello(name))
-				user.parts = u.addParts(user.parts, key, name, p)
+				user.parts = u.addParts(user.parts, key, p, peer)
 			}
 		}
 		for _, t := range p.tokens {
@@ -371,36 +371,40 @@ func (u *PeerUsers) List(now events.Instant) []api.Principal {
 // with key. Such a grant applies to a connection that the peer opens for that directory alone. addParts also extends
 // the fallback grant for unlisted directories (anyPart) by the pool's queries. parts may be nil, so addParts returns
 // the map.
-func (u *PeerUsers) addParts(parts map[string]Grant, key, pool string, p *poolUsers) map[string]Grant {
+func (u *PeerUsers) addParts(parts map[string]Grant, key string, p *poolUsers, peer events.PeerAdded) map[string]Grant {
 	if parts == nil {
 		parts = map[string]Grant{}
 	}
-	parts[anyPart] = Join(pool, parts[anyPart], u.directoriesGrant(pool, p, nil)).User(key).Grant
+	parts[anyPart] = Join(peer.Pool, parts[anyPart], u.directoriesGrant(p, peer, nil)).User(key).Grant
 	for id, name := range u.directories {
-		if name.Pool == pool {
-			parts[name.String()] = u.directoriesGrant(pool, p, []Directory{{id, name}}).User(key).Grant
+		if name.Pool == peer.Pool {
+			parts[name.String()] = u.directoriesGrant(p, peer, []Directory{{id, name}}).User(key).Grant
 		}
 	}
 	return parts
 }
 
-// poolGrant returns the grant of a pool's peers, for all its directories.
-func (u *PeerUsers) poolGrant(pool string, p *poolUsers) Grant {
+// poolGrant returns the grant of a peer of the pool p, for all its directories.
+func (u *PeerUsers) poolGrant(p *poolUsers, peer events.PeerAdded) Grant {
 	var directories []Directory
 	for id, name := range u.directories {
-		if name.Pool == pool {
+		if name.Pool == peer.Pool {
 			directories = append(directories, Directory{id, name})
 		}
 	}
-	return u.directoriesGrant(pool, p, directories)
+	return u.directoriesGrant(p, peer, directories)
 }
 
-// directoriesGrant returns the grant of a pool's peers for the given directories. While the pool's mirroring is
+// directoriesGrant returns the grant of a peer of the pool p for the given directories. While the pool's mirroring is
 // disabled, peers may not copy or follow anything. They may still send queries, so that the replies can tell them that
 // mirroring is disabled.
-func (u *PeerUsers) directoriesGrant(pool string, p *poolUsers, directories []Directory) Grant {
+func (u *PeerUsers) directoriesGrant(p *poolUsers, peer events.PeerAdded, directories []Directory) Grant {
 	if !p.mirrored {
-		return peerQueries(pool, directories)
+		return peerQueries(peer.Pool, directories)
 	}
-	return Peer(u.site, pool, directories...)
+	g := Peer(u.site, peer.Pool, directories...)
+	if !peer.Confined {
+		return readingJournals(g, directories)
+	}
+	return g
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"tidemark/events"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/harness/sitetest/tier"
@@ -20,6 +21,31 @@ import (
 // besides are the commands of the server that destroy, as a reply or a delivery would give them.
 var besides = []string{
 	"$JS.API.STREAM.DELETE.POOLS", "$JS.API.STREAM.PURGE.POOLS", "$JS.API.STREAM.UPDATE.POOLS", "$JS.API.CONSUMER.DELETE.POOLS.mine",
+}
+
+// peerGrant returns what a site grants a peer with these keys.
+func peerGrant(t *testing.T, k events.PairingKeys) grants.Grant {
+	t.Helper()
+	s := newStage(t)
+	s.say(&events.PoolCreated{Pool: "vms"}, &events.MirrorEnabled{Pool: "vms"},
+		&events.DirectoryCreated{Directory: mine, Pool: "vms", Path: "/prod"},
+		&events.PeerAdded{Pool: "vms", Peer: "w", Key: s.key("west"), Direction: events.ReceiveAndSend, PairingKeys: k})
+	users, _ := s.guests.Users(noon)
+	return grants.Join("peer", users[0].Grant, users[0].Of(grants.ConnectionFor("link", "vms/prod")))
+}
+
+// The server stores its reply in any stream that a request names, so only the services may answer these users.
+func TestUntrustedUsersAskOnlyTheServices(t *testing.T) {
+	for _, g := range []grants.Grant{
+		peerGrant(t, events.PairingKeys{Confined: true}), grants.Joining("east", "vms"),
+		grants.Gateway("east"), grants.Driver("east"), grants.Drill("east"), grants.Monitor("east"),
+	} {
+		for _, subject := range g.Publish {
+			if !strings.HasPrefix(subject, "tidemark.api.") && !strings.HasPrefix(subject, "tidemark.pace.") {
+				t.Errorf("%s may publish to %s", g.Name, subject)
+			}
+		}
+	}
 }
 
 // TestNoReplyIsACommand: the server answers where a user says, also at its own commands. Nothing
@@ -32,7 +58,7 @@ func TestNoReplyIsACommand(t *testing.T) {
 		grant  grants.Grant
 		stream string
 	}{
-		{grants.Peer("east", "vms", directory(mine, "/prod")), journal},
+		{peerGrant(t, events.PairingKeys{}), journal},
 		{grants.Monitor("east"), "POOLS"},
 		{grants.UserSync("east"), "DIRECTORIES"},
 	} {

@@ -261,13 +261,11 @@ type Directory struct {
 // may copy the given directories, follow their journals and receive their heads. A peer of several pools has the grants
 // of all those pools; see [Join].
 //
-// The peer may publish into no stream: it reports its position to the directory's host instead. It can still have the
-// server deliver a reply, or a consumer's messages, to a subject of its choice. But it cannot choose the content of
-// those messages, because a service of this site wrote them for another purpose.
+// The peer may publish into no stream: it reports its position to the directory's host instead. Nor may it send any
+// request to JetStream, which would answer at a stream's subject too. The host reads the journal for it.
 func Peer(_, pool string, directories ...Directory) Grant {
 	g := peerQueries(pool, directories)
 	for _, d := range directories {
-		g.Publish = append(g.Publish, restrictedRead(events.JournalStream(d.Name, d.ID))...)
 		for _, request := range copyRequests() {
 			g.Publish = append(g.Publish, api.HostSubject(d.ID, request))
 		}

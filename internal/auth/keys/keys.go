@@ -6,8 +6,10 @@ import (
 	"bytes"
 	"crypto/ed25519"
 	"crypto/hkdf"
+	"crypto/rand"
 	"crypto/sha256"
 	"crypto/tls"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -127,6 +129,20 @@ func (k *Key) Pairing(peer string) (*Key, error) {
 	return of(pair)
 }
 
+// Pass derives the secret with which the site's followers prove their site to one peer. It depends on the peer's public
+// key as well as its UUID, so a site that only states another's UUID gets a pass that is valid nowhere else.
+func (k *Key) Pass(peer, peerKey string) (string, error) {
+	secret, err := k.pair.Seed()
+	if err != nil {
+		return "", fmt.Errorf("derive a pass: %w", err)
+	}
+	pass, err := hkdf.Key(sha256.New, secret, []byte("tidemark site"), "pass for "+peer+" "+peerKey, sha256.Size)
+	if err != nil {
+		return "", fmt.Errorf("derive a pass: %w", err)
+	}
+	return hex.EncodeToString(pass), nil
+}
+
 // Public returns the public half.
 func (k *Key) Public() string { return k.public }
 
@@ -154,7 +170,17 @@ func (k *Key) Options() []nats.Option {
 	if k == nil {
 		return nil
 	}
-	return []nats.Option{nats.Nkey(k.public, k.Sign), nats.CustomInboxPrefix(grants.Inbox(k.public))}
+	return []nats.Option{nats.Nkey(k.public, k.Sign), PrivateInbox(grants.Inbox(k.public))}
+}
+
+// PrivateInbox returns the option that puts a connection's inboxes at a random subject below prefix. Any user can have
+// a reply sent to an inbox that it can guess, and the client library numbers all inboxes of a process in one series,
+// which every peer sees.
+func PrivateInbox(prefix string) nats.Option {
+	return func(o *nats.Options) error {
+		o.InboxPrefix = prefix + "." + rand.Text()
+		return nil
+	}
 }
 
 // Credentials returns the options of a connection that authenticates with a file: a user's seed, or a .creds file of an
@@ -171,7 +197,7 @@ func Credentials(file string) ([]nats.Option, error) {
 	if !isJWT(text) {
 		return key.Options(), nil
 	}
-	return []nats.Option{nats.UserJWT(jwtOf(file), signerOf(file)), nats.CustomInboxPrefix(grants.Inbox(key.public))}, nil
+	return []nats.Option{nats.UserJWT(jwtOf(file), signerOf(file)), PrivateInbox(grants.Inbox(key.public))}, nil
 }
 
 // jwtOf returns a callback that gives a NATS connection the JWT from a .creds file. The callback reads the file at each

@@ -311,7 +311,7 @@ func (a *agent) releaseAll(ctx context.Context, acquired []*events.AcquireReques
 func (a *agent) traits() events.Traits {
 	t := events.Traits{
 		Zone: a.node.Zone, FailureTimeout: a.node.FailureTimeout,
-		Seats: true, Soft: true, PairingKeys: true, Drills: true, Ends: true,
+		Seats: true, Soft: true, PairingKeys: true, Drills: true, Ends: true, Level: events.LevelNewest,
 	}
 	if a.bus.Replicas() > 1 {
 		t.URL = redact.URL(a.node.URL)

@@ -408,6 +408,7 @@ func (t *Tracker) IsDuplicated(id events.DirectoryID, follower string) bool {
 type Reports struct {
 	Bus       *bus.Bus
 	Site      string // this site's UUID
+	Pool      string
 	Directory events.DirectoryID
 	Followers *Tracker // this site's record of its followers
 	// Started is called when a follower reports different [events.HistoryStarts]. It may be nil.
@@ -416,10 +417,7 @@ type Reports struct {
 
 // Handlers returns the handlers of PositionReport and PositionLast.
 func (r Reports) Handlers() []rpc.Handler {
-	return []rpc.Handler{
-		api.PositionReport.Handle(r.Directory, r.report),
-		api.PositionLast.Handle(r.Directory, r.last),
-	}
+	return append(HandleBoth(api.PositionReport, r.Directory, r.report), api.PositionLast.Handle(r.Directory, r.last))
 }
 
 // report serves [api.PositionReport]: it stores the commit position of a follower at another site. The follower must
@@ -438,6 +436,9 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 	f.Quarantined = rpc.Quarantined(ctx)
 	f.At = events.InstantOf(time.Now()) // our clock orders the reports, because the followers' clocks may differ
 
+	if err := r.Followers.CheckReporter(ctx, r.Pool, r.Directory, f.Site, f.Client); err != nil {
+		return reply, err
+	}
 	known, err := r.lastRecord(ctx, f.Client)
 	switch {
 	case err != nil:

@@ -27,7 +27,7 @@ var (
 	// ErrNoCopy means that a peer does not mirror the directory.
 	ErrNoCopy = errors.New("it has no copy of the directory")
 	// ErrReceiveOnly means that a peer follows this site without an address of its own.
-	ErrReceiveOnly = errors.New("it only receives from this site and cannot be asked, but mirror verify --repair there sends its blocks")
+	ErrReceiveOnly = errors.New("it only receives from this site and cannot be asked, but mirror verify --repair there can send its blocks")
 )
 
 // Copies finds the other copies of a directory, from local state only. The zero value finds none.

@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/memory"
 	"tidemark/internal/host"
+	"tidemark/internal/host/followers"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/proto/api"
@@ -44,6 +45,16 @@ const (
 
 // SyncBegin registers a follower at its source.
 var SyncBegin = api.OfHost[api.SyncBeginRequest, SyncBeginReply](string(api.SyncBeginName), rpc.Plain, api.V01)
+
+// SyncJournal reads the source's journal for a follower, which may not ask JetStream. A feed is for following it.
+var SyncJournal = api.OfHost[SyncJournalRequest, bus.Excerpt]("sync.journal", rpc.Plain, api.V07)
+
+// SyncJournalRequest has the arguments of [bus.Log.Excerpt].
+type SyncJournalRequest struct {
+	Site string `json:"site"` // UUID of the follower's site
+	From uint64 `json:"from"`
+	To   uint64 `json:"to"`
+}
 
 // SyncBeginReply gives a follower its starting point. From then on nothing that it needs is trimmed.
 type SyncBeginReply struct {
@@ -89,6 +100,9 @@ type Server struct {
 	FullDisk func() string
 	Feed     *feed.Journal // if nil, followers read the journal directly, as in release 0.1.0
 
+	// Senders checks the site that a request states.
+	Senders *followers.Tracker
+
 	journal *bus.Log
 }
 
@@ -98,7 +112,7 @@ func New(c *host.Copy, complete func() bool) Server {
 	return Server{
 		Catalog: c.Catalog(), Site: s.Node.Site.Name, SiteUUID: s.Node.Site.UUID, Stream: c.Journal.Name(), Complete: complete,
 		Followers: Admission{Service: s, Applier: c.Applier}, Compaction: c.Compaction, Feed: c.Heads.Journal(),
-		Memory: s.Memory, journal: c.Journal,
+		Memory: s.Memory, journal: c.Journal, Senders: s.Followers,
 	}
 }
 
@@ -117,7 +131,6 @@ type Followers interface {
 func (s Server) Handlers() []rpc.Handler {
 	copying := objectSender{source: s, slots: make(chan struct{}, copiesMax)}
 	handlers := []rpc.Handler{
-		SyncBegin.Handle(s.ID, s.begin),
 		api.SyncCheck.Handle(s.ID, s.check),
 		api.HistoryRead.Handle(s.ID, func(ctx context.Context, r api.HistoryRequest) (api.History, error) {
 			if s.OnCompared != nil {
@@ -139,10 +152,25 @@ func (s Server) Handlers() []rpc.Handler {
 	if s.Feed != nil {
 		handlers = append(handlers, api.SyncFeed.Handle(s.ID, s.feed))
 	}
-	return append(handlers, s.verifyHandlers()...)
+	if s.journal != nil {
+		handlers = append(handlers, SyncJournal.Handle(s.ID, s.excerpt))
+	}
+	return slices.Concat(handlers, followers.HandleBoth(SyncBegin, s.ID, s.begin), s.verifyHandlers())
 }
 
+// excerpt serves [SyncJournal].
+func (s Server) excerpt(ctx context.Context, r SyncJournalRequest) (bus.Excerpt, error) {
+	if err := s.Followers.Admit(s.Name.Pool, r.Site); err != nil {
+		return bus.Excerpt{}, err
+	}
+	return s.journal.Excerpt(ctx, r.From, r.To)
+}
+
+// feed serves [api.SyncFeed]. A feed counts as contact with its follower, so the sender must be that follower's site.
 func (s Server) feed(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
+	if err := s.Senders.CheckFollower(ctx, s.Name.Pool, s.ID, r.Site, r.Follower); err != nil {
+		return api.FeedReply{}, err
+	}
 	reply, err := s.Feed.Start(ctx, r, s.Store.Applied())
 	reply.States = true
 	return reply, err
@@ -159,6 +187,9 @@ func (s Server) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBeginRep
 		return SyncBeginReply{}, fault.New(fault.Usage, "client: %w", err)
 	}
 	if err := s.Followers.Admit(s.Name.Pool, r.Site); err != nil {
+		return SyncBeginReply{}, err
+	}
+	if err := s.Senders.CheckReporter(ctx, s.Name.Pool, s.ID, r.Site, r.Follower); err != nil {
 		return SyncBeginReply{}, err
 	}
 	if err := s.checkRevision(rpc.Reads(ctx)); err != nil {
@@ -222,8 +253,11 @@ func (s Server) start(_ context.Context, r api.SyncStartRequest, send func([]byt
 }
 
 // check serves [api.SyncCheck]: it tells a follower whether it may still follow.
-func (s Server) check(_ context.Context, r api.SyncCheckRequest) (api.SyncCheckReply, error) {
+func (s Server) check(ctx context.Context, r api.SyncCheckRequest) (api.SyncCheckReply, error) {
 	if err := s.Followers.Admit(s.Name.Pool, r.Site); err != nil {
+		return api.SyncCheckReply{}, err
+	}
+	if err := s.Senders.CheckFollower(ctx, s.Name.Pool, s.ID, r.Site, r.Follower); err != nil {
 		return api.SyncCheckReply{}, err
 	}
 	if s.OnContact != nil {

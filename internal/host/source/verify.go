@@ -253,8 +253,8 @@ func (v verifier) object(ctx context.Context, r api.VerifyDigestRequest) (store.
 // A peer must not be able to change a block that can be read, so the request is only a hint. The blocks are checked
 // here, and only bad blocks are repaired. They are first repaired like any damage, from the copies that this site can
 // reach. This site cannot reach a peer that only receives, so the offer is used for the remaining blocks, but only
-// where this copy can recognise the bytes (see [store.Trust]). That check stops accidents. It does not stop a hostile
-// peer from choosing the content of a bad block, because a checksum can be forged.
+// where this copy can recognise the bytes (see [store.Trust]). That check stops only accidents, because a
+// checksum can be forged. So the sender must also be trusted with the content.
 func (v verifier) takeOffer(ctx context.Context, r VerifyRepairRequest) (api.Nothing, error) {
 	release, err := v.admit(ctx, r.Site)
 	if err != nil {
@@ -272,9 +272,12 @@ func (v verifier) takeOffer(ctx context.Context, r VerifyRepairRequest) (api.Not
 	if _, err := in.Offer(offer.Layer, offer.Index, offer.Blocks, store.OfferOptions{Depth: store.ReadAll}); err != nil {
 		return api.Nothing{}, codeNotFound(err)
 	}
-	damage := slices.DeleteFunc(in.Damaged(), func(d store.Damage) bool {
-		return d.Index != offer.Index || d.Blocks.Intersect(offer.Blocks) == nil
-	})
+	offeredFor := func() []store.Damage {
+		return slices.DeleteFunc(in.Damaged(), func(d store.Damage) bool {
+			return d.Index != offer.Index || d.Blocks.Intersect(offer.Blocks) == nil
+		})
+	}
+	damage := offeredFor()
 	if len(damage) == 0 {
 		return api.Nothing{}, nil
 	}
@@ -282,6 +285,13 @@ func (v verifier) takeOffer(ctx context.Context, r VerifyRepairRequest) (api.Not
 	waiting, cancel := context.WithTimeout(ctx, ownRepairTimeout)
 	defer cancel()
 	_, _ = v.source.Repairs.Repair(waiting, damage...) // the offer is used for the blocks that stay bad
+	if refusal := v.source.Senders.CheckRepairer(ctx, v.source.Name.Pool, r.Site); refusal != nil {
+		if len(offeredFor()) > 0 {
+			return api.Nothing{}, refusal
+		}
+		_, err = st.Checkpoint(ctx)
+		return api.Nothing{}, err
+	}
 	// The follower has seen the blocks bad at a version that it has reached, so its bytes are not out of date.
 	repaired, err := in.Repair(waiting, store.Trust{Exact: AllVersions(st), LastResort: true, Guarded: true}, *offer)
 	layers := in.Layers()

@@ -46,6 +46,9 @@ func New(name string, dialer peers.Dialer, log *slog.Logger) *Links {
 	return l
 }
 
+// Pass returns this site's pass for a peer; see [peers.Dialer.Pass].
+func (l *Links) Pass(peer events.PeerAdded) string { return l.dialer.Pass(peer) }
+
 // pending is the result of dialling a link, or a dial in progress.
 type pending struct {
 	done chan struct{} // closed when link or err is set

@@ -2,9 +2,11 @@ package peers
 
 import (
 	"context"
+	"crypto/sha256"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io/fs"
 	"net"
 	"os"
@@ -75,6 +77,24 @@ func (d Dialer) PairingKey(peer string) string {
 		return ""
 	}
 	return key.Public()
+}
+
+// Pass returns the secret with which this site's followers prove their site to a peer. It is empty if the site has no
+// key, and for a pool of this site.
+func (d Dialer) Pass(peer events.PeerAdded) string {
+	if d.Key == nil || peer.SameSite {
+		return ""
+	}
+	pass, _ := d.Key.Pass(peer.Peer, peer.Key) // fails only for a key without a seed
+	return pass
+}
+
+// HashPass returns what a site stores of a peer's pass. It is empty for no pass.
+func HashPass(pass string) string {
+	if pass == "" {
+		return ""
+	}
+	return fmt.Sprintf("%x", sha256.Sum256([]byte(pass)))
 }
 
 // loginKey returns the key with which the site logs in at a peer, or nil if the peer requires none.
@@ -205,7 +225,7 @@ func (d Dialer) Visit(
 			}
 		}))
 	if key != nil {
-		options = append(options, nats.CustomInboxPrefix(grants.HelloInbox(key.Public())))
+		options = append(options, keys.PrivateInbox(grants.HelloInbox(key.Public())))
 	}
 
 	if nc, err = Reach(d.Pin(peer), peer.URL, options...); err != nil {

@@ -150,6 +150,13 @@ func (p *Peers) Has(pool, site string) bool {
 	return ok
 }
 
+// Of returns the peers of a pool, whether or not it is mirrored now.
+func (p *Peers) Of(pool string) []events.PeerAdded {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Collect(maps.Values(p.byPool[pool]))
+}
+
 // HasSuccessor reports whether another local pool is now paired with the same remote pool as former, a pairing that has
 // been removed. That matters because the remote site knows the followers of both local pools by the same names. It is
 // unrelated to a successor in a forced promotion.

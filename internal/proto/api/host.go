@@ -105,3 +105,7 @@ func AtSeat(seat events.SeatID, handlers []rpc.Handler) []rpc.Handler {
 func HostSubject(id events.DirectoryID, request Declaration) string {
 	return SeatSubject(events.SeatID{Directory: id}, request)
 }
+
+// Inside returns the ID under which a directory's host takes the registrations and positions of followers at its own
+// site. A peer is granted a directory's real ID alone, so NATS keeps it from these subjects.
+func Inside(id events.DirectoryID) events.DirectoryID { return "inside~" + id }

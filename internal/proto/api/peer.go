@@ -99,6 +99,9 @@ type Peer struct {
 	PairingKeys bool `json:"pairing_keys,omitempty"`
 	// Bandwidth caps the bytes per second of the feeds and syncs from the peer; zero: no cap.
 	Bandwidth uint64 `json:"bandwidth,omitempty"`
+	// Confined and AcceptRepairs are those of [events.PeerAdded].
+	Confined      bool `json:"confined,omitempty"`
+	AcceptRepairs bool `json:"accept_repairs,omitempty"`
 }
 
 // PeerSet changes the settings of a peer.
@@ -109,12 +112,16 @@ type PeerSettings struct {
 	Pool      string `json:"pool"`
 	Peer      string `json:"peer"`
 	Bandwidth uint64 `json:"bandwidth"` // as in [Peer]
+	// AcceptRepairs, if present, is set instead of Bandwidth. Release 0.6.0 refuses it.
+	AcceptRepairs *bool `json:"accept_repairs,omitempty"`
 }
 
 // PeerRemoveRequest names a peer by UUID or site name.
 type PeerRemoveRequest struct {
 	Pool string `json:"pool"`
 	Peer string `json:"peer"`
+	// Forget drops the record of a removed peer that has not been told of its removal. Release 0.6.0 refuses it.
+	Forget bool `json:"forget,omitempty"`
 }
 
 // PeerDirectories asks which directories the peers of a pool have. Policy sends [SharedList] to each that has an address.
@@ -175,6 +182,8 @@ type Contact struct {
 	Pools []string `json:"pools"`
 	// SiteKeyRefused is set if this site refuses the peer's site key, the only one that releases up to 0.3.0 have.
 	SiteKeyRefused bool `json:"site_key_refused,omitempty"`
+	// Unconfined is set if this site requires keys, and the peer may still send requests to its JetStream.
+	Unconfined bool `json:"unconfined,omitempty"`
 	Reach
 }
 
@@ -238,6 +247,8 @@ type Hello struct {
 	DialsWithPairingKey bool `json:"dials_with_pairing_key,omitempty"`
 	// AdmitsPairingKey is set if the sender admits the receiver's pairing key.
 	AdmitsPairingKey bool `json:"admits_pairing_key,omitempty"`
+	// PassHash is the hash of the sender's pass. It is empty while a node there is below [events.LevelPasses].
+	PassHash string `json:"pass_hash,omitempty"`
 }
 
 // HelloReply is the reply to a [Hello].

@@ -37,7 +37,7 @@ type readsKey struct{}
 
 // FollowerHeader returns the header for a follower's request to its source. The header has reads, the newest revision
 // of the journal's format that the follower can read. It also has the values that [WithLagAllowed],
-// [WithHistoryStarts], [WithQuarantined] and [WithCopying] have put into ctx.
+// [WithHistoryStarts], [WithQuarantined], [WithCopying] and [WithPass] have put into ctx.
 func FollowerHeader(ctx context.Context, reads events.Revision) nats.Header {
 	header := nats.Header{readsHeader: {strconv.Itoa(int(reads))}}
 	if lag := LagAllowed(ctx); lag > 0 {
@@ -51,6 +51,9 @@ func FollowerHeader(ctx context.Context, reads events.Revision) nats.Header {
 	}
 	if Copying(ctx) {
 		header.Set(copyingHeader, "true")
+	}
+	if pass := Pass(ctx); pass != "" {
+		header.Set(passHeader, pass)
 	}
 	return header
 }
@@ -74,6 +77,9 @@ func withFollowerHeaders(ctx context.Context, header nats.Header) context.Contex
 	}
 	if header.Get(copyingHeader) != "" {
 		ctx = WithCopying(ctx)
+	}
+	if pass := header.Get(passHeader); pass != "" {
+		ctx = WithPass(ctx, pass)
 	}
 	reads, err := strconv.ParseUint(header.Get(readsHeader), 10, 16)
 	if err != nil {
@@ -139,3 +145,19 @@ func WithCopying(ctx context.Context) context.Context {
 
 // Copying reports whether the sender of a request has said that it reports for the new copy of a resync.
 func Copying(ctx context.Context) bool { return ctx.Value(copyingKey{}) != nil }
+
+// passHeader carries the secret that proves a follower's site; see [events.PairingKeys].PassHash.
+const passHeader = "Tidemark-Pass" //nolint:gosec // the name of a header
+
+type passKey struct{}
+
+// WithPass makes [FollowerHeader] carry a site's pass. A pass is for one receiver.
+func WithPass(ctx context.Context, pass string) context.Context {
+	return context.WithValue(ctx, passKey{}, pass)
+}
+
+// Pass returns the pass that the sender of a request has sent, if any.
+func Pass(ctx context.Context) string {
+	pass, _ := ctx.Value(passKey{}).(string)
+	return pass
+}

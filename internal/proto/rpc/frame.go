@@ -3,6 +3,7 @@ package rpc
 import (
 	"bytes"
 	"cmp"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"io"
@@ -10,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nuid"
 
 	"tidemark/internal/base/fault"
 )
@@ -90,8 +90,9 @@ const (
 // inbox, so that a caller can be permitted to send control messages and nothing else.
 const PaceSubjects = "tidemark.pace.*"
 
-// PaceSubject returns a new subject that matches [PaceSubjects].
-func PaceSubject() string { return strings.TrimSuffix(PaceSubjects, "*") + nuid.Next() }
+// PaceSubject returns a new subject that matches [PaceSubjects]. Most users may publish to all of them, so one must not
+// follow from another.
+func PaceSubject() string { return strings.TrimSuffix(PaceSubjects, "*") + rand.Text() }
 
 // Progress is the progress of a sync or of another long request.
 type Progress struct {

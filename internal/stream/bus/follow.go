@@ -23,9 +23,9 @@ const (
 
 // Message is one message of a stream. Data belongs to the receiver.
 type Message struct {
-	Sequence uint64
-	Subject  string
-	Data     []byte
+	Sequence uint64 `json:"sequence"`
+	Subject  string `json:"subject"`
+	Data     []byte `json:"data"`
 }
 
 // Follow calls f with every message of a stream from sequence from on, in order and without gaps, and continues with
@@ -297,10 +297,12 @@ func (b *Bus) readTo(ctx context.Context, r readSpec, from uint64, f func(Messag
 
 // State describes a stream's contents.
 type State struct {
-	First, Last     uint64 // sequences; Last < First when it is empty
-	Bytes, MaxBytes uint64
-	Since           time.Time // when the first message was stored; zero when it is empty
-	granted         uint64    // how much of MaxBytes is for history
+	First    uint64    `json:"first"` // a sequence
+	Last     uint64    `json:"last"`  // below First when it is empty
+	Bytes    uint64    `json:"bytes"`
+	MaxBytes uint64    `json:"max_bytes"`
+	Since    time.Time `json:"since"` // when the first message was stored; zero when it is empty
+	granted  uint64    // how much of MaxBytes is for history
 }
 
 // State requests a stream's state.

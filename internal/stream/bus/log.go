@@ -32,6 +32,9 @@ type Log struct {
 	stream  jetstream.Stream
 	created time.Time // when the opened stream was created
 	direct  direct
+	// openedLast is the stream's last sequence at the opening.
+	openedLast uint64
+	relay      Relay // reads in place of stream, if set
 	// held and limit are the stream's size and byte limit: as last reported by the server, plus the appends since.
 	held, limit atomic.Uint64
 	// stretched is set while the stream may exceed its limit by stretchBytes.
@@ -147,7 +150,7 @@ func (b *Bus) ExistingLog(ctx context.Context, name string) (*Log, error) {
 	}
 	info := stream.CachedInfo()
 	l := &Log{
-		bus: b, name: name, stream: stream, created: info.Created, staleTimeout: staleTimeout,
+		bus: b, name: name, stream: stream, created: info.Created, openedLast: info.State.LastSeq, staleTimeout: staleTimeout,
 		direct: direct{dial: b.dial, key: b.key, newInbox: b.nc.NewInbox, stream: name},
 	}
 	state := stateOf(info)
@@ -160,7 +163,7 @@ func (b *Bus) ExistingLog(ctx context.Context, name string) (*Log, error) {
 
 // Opened returns the creation time of the opened stream, and its last sequence at the opening.
 func (l *Log) Opened() (made time.Time, last uint64) {
-	return l.created, stateOf(l.stream.CachedInfo()).Last
+	return l.created, l.openedLast
 }
 
 // RemoveLog deletes a journal stream; a missing one is no error.
@@ -435,6 +438,9 @@ func (l *Log) isStored(ctx context.Context, seq uint64, data []byte) (bool, erro
 
 // Get returns the message at a sequence, or [ErrNotFound].
 func (l *Log) Get(ctx context.Context, seq uint64) (Message, error) {
+	if l.relay != nil {
+		return l.getRelayed(ctx, seq)
+	}
 	m, err := l.stream.GetMsg(ctx, seq)
 	if err != nil {
 		return Message{}, fmt.Errorf("message %d of %s: %w", seq, l.name, streamError(err))
@@ -453,6 +459,10 @@ func (l *Log) Next(ctx context.Context, seq uint64, subject string) (Message, er
 
 // State requests the stream's state, and refreshes the cached size and limit.
 func (l *Log) State(ctx context.Context) (State, error) {
+	if l.relay != nil {
+		e, err := l.relayed(ctx, 0, 0)
+		return e.State, err
+	}
 	l.sizing.Lock()
 	version, trims := l.limitVersion, l.trims
 	l.sizing.Unlock()
@@ -478,6 +488,9 @@ func (l *Log) FollowBy(ctx context.Context, from uint64, ahead int, f func(Messa
 
 // ReadTo is [Bus.ReadTo] on the log.
 func (l *Log) ReadTo(ctx context.Context, from, to uint64, f func(Message) error) error {
+	if l.relay != nil {
+		return l.readRelayed(ctx, from, to, f)
+	}
 	return l.bus.readTo(ctx, readSpec{stream: l.name, last: to, created: l.created}, from, f)
 }
 

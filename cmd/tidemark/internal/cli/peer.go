@@ -45,46 +45,79 @@ func newPeer(c *cli) *cobra.Command {
 				return c.Show(lines, func(t *term.Table) {
 					contactRows(t, lines, peers)
 					attentionRows(t, overview.PeerWarnings(known.Of(pool.Pool), s.Now(ctx)))
+					noteUnconfined(t, known.Of(pool.Pool))
 				})
 			})),
 		},
-		&cobra.Command{
-			Use: "remove POOL PEER", Short: "Remove a peer, named by site or UUID", Args: takes(2, 2),
-			RunE: c.request(named(admin.ParsePool, func(ctx context.Context, s *admin.Client, pool api.Pool, args []string) error {
-				if err := events.CheckName(args[1]); err != nil {
-					return fault.New(fault.Usage, "peer: %w", err)
-				}
-				request := api.PeerRemoveRequest{Pool: pool.Pool, Peer: args[1]}
-				if err := api.PeerRemove.Do(ctx, s, request); err != nil {
-					return err
-				}
-				return c.ShowRemoved(args[1])
-			})),
-		},
+		newPeerRemove(c),
 	)
+}
+
+// noteUnconfined names the peers that still have the permissions of release 0.6.0.
+func noteUnconfined(t *term.Table, contacts api.Contacts) {
+	for _, peer := range contacts.Peers {
+		if peer.Unconfined {
+			t.Message("NOTE  site " + peer.Site + " is not confined, and so can stop a directory here: upgrade both sites from release 0.6.0")
+		}
+	}
+}
+
+func newPeerRemove(c *cli) *cobra.Command {
+	var forget bool
+	cmd := &cobra.Command{
+		Use: "remove POOL PEER", Short: "Remove a peer, named by site or UUID", Args: takes(2, 2),
+		RunE: c.request(named(admin.ParsePool, func(ctx context.Context, s *admin.Client, pool api.Pool, args []string) error {
+			if err := events.CheckName(args[1]); err != nil {
+				return fault.New(fault.Usage, "peer: %w", err)
+			}
+			request := api.PeerRemoveRequest{Pool: pool.Pool, Peer: args[1], Forget: forget}
+			if err := api.PeerRemove.Do(ctx, s, request); err != nil {
+				return err
+			}
+			return c.ShowRemoved(args[1])
+		})),
+	}
+	cmd.Flags().BoolVar(&forget, "forget", false, "forget a removed peer that could not be told, so that its UUID can pair with another key")
+	return cmd
 }
 
 func newPeerSet(c *cli) *cobra.Command {
 	var rate flagvalue.Rate
+	var acceptRepairs bool
 	cmd := &cobra.Command{
-		Use: "set POOL PEER", Short: "Cap what this site receives from a peer", Args: takes(2, 2),
-		Long: `Sets one cap for the journals and syncs that this site receives from a peer, over all
-its directories, pools and nodes. Run it at the site of the replicas. Replicas that
-follow come first, but syncs get at least a quarter. It applies at once.`,
+		Use: "set POOL PEER", Short: "Cap what this site receives from a peer, or accept its repairs", Args: takes(2, 2),
+		Long: `--bandwidth sets one cap for the journals and syncs that this site receives from a peer,
+over all its directories, pools and nodes. Run it at the site of the replicas. Replicas
+that follow come first, but syncs get at least a quarter. It applies at once.
+
+--accept-repairs lets a peer that only receives send the content of the pool's bad blocks,
+with "mirror verify --repair" there. That trusts the peer with the content.`,
 	}
 	cmd.RunE = c.request(named(admin.ParsePool, func(ctx context.Context, s *admin.Client, pool api.Pool, args []string) error {
-		if !cmd.Flags().Changed("bandwidth") {
-			return fault.New(fault.Usage, "nothing to set: give --bandwidth, like 10MiB or 50Mbit, or 0 for no cap")
+		settings := api.PeerSettings{Pool: pool.Pool, Peer: args[1], Bandwidth: uint64(rate)}
+		if cmd.Flags().Changed("accept-repairs") {
+			settings.AcceptRepairs = &acceptRepairs
+		} else if !cmd.Flags().Changed("bandwidth") {
+			return fault.New(fault.Usage, "nothing to set: give --bandwidth, like 10MiB or 50Mbit, or 0 for no cap; or --accept-repairs")
 		}
-		peer, err := api.PeerSet.Call(ctx, s, api.PeerSettings{Pool: pool.Pool, Peer: args[1], Bandwidth: uint64(rate)})
+		peer, err := api.PeerSet.Call(ctx, s, settings)
 		if err != nil {
 			return err
 		}
 		return c.Show(peer, func(t *term.Table) {
-			t.Line("bandwidth from site " + peer.Site + " to this site: " + cmp.Or(peerCap(peer), flagvalue.Unlimited))
+			switch {
+			case settings.AcceptRepairs == nil:
+				t.Line("bandwidth from site " + peer.Site + " to this site: " + cmp.Or(peerCap(peer), flagvalue.Unlimited))
+			case peer.AcceptRepairs:
+				t.Line("site " + peer.Site + " may send the content of bad blocks")
+			default:
+				t.Line("site " + peer.Site + " may send the content of bad blocks only as a two-way peer")
+			}
 		})
 	}))
 	cmd.Flags().Var(&rate, "bandwidth", "bytes or bits per second, like 10MiB or 50Mbit; 0: no cap")
+	cmd.Flags().BoolVar(&acceptRepairs, "accept-repairs", false, "take the content of bad blocks from the peer; =false ends that")
+	cmd.MarkFlagsMutuallyExclusive("bandwidth", "accept-repairs")
 	return cmd
 }
 

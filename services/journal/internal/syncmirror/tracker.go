@@ -251,6 +251,9 @@ func (t *Tracker) Confirm(ctx context.Context, c api.Confirmation) (api.Nothing,
 	if err := t.cfg.Dir.Service.Followers.Admit(t.cfg.Dir.Name.Pool, c.Site); err != nil {
 		return api.Nothing{}, err
 	}
+	if err := t.cfg.Dir.Service.Followers.CheckSender(ctx, t.cfg.Dir.Name.Pool, c.Site); err != nil {
+		return api.Nothing{}, err
+	}
 	known := func(f events.PositionCommitted) bool { return f.Client == c.Follower && f.Site == c.Site }
 	if !slices.ContainsFunc(t.candidates(), known) {
 		return api.Nothing{}, fault.New(fault.Denied, "%.64q is not a replica at another site", c.Follower)

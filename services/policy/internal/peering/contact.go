@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -217,6 +218,8 @@ func (m *Monitor) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts
 			Peer: p.Peer, Site: p.Site, URL: redact.URL(p.URL), Pools: r.Shared, State: api.ReceivesOnly,
 			SiteKeyRefused: p.PairingKeyOnly && m.node.Auth,
 		}
+		asksJetStream := func(f events.PeerAdded) bool { return f.Direction != events.ReceiveOnly && !f.Confined }
+		c.Unconfined = m.node.Auth && slices.ContainsFunc(m.recordsOf(p), asksJetStream)
 		known := m.contacts.get(p)
 		if p.URL == "" {
 			c.LastHello = known.lastHello

@@ -25,6 +25,9 @@
 // A site logs in at each peer with a pairing key, while all nodes of both sites support that. A join exchanges these keys
 // (offer.go). An older pairing switches through hellos, and also switches back through them (keys.go).
 //
+// A hello also carries the hash of the sender's pass, once all its nodes send one. The receiver records it, if its own
+// nodes are upgraded too, and confines the peer for good (docs/internals/adr/0072-passes.md).
+//
 // An import contacts the other site first, and adds the peer last. If it is interrupted, it can be repeated with the
 // same token, and adds nothing twice.
 //

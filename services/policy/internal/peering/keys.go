@@ -2,10 +2,12 @@ package peering
 
 import (
 	"context"
+	"crypto/sha256"
 	"slices"
 
 	"tidemark/events"
 	"tidemark/internal/auth/keys"
+	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
 	"tidemark/services/policy/internal/state"
 	"tidemark/services/policy/internal/statelog"
@@ -44,18 +46,29 @@ func (m *Monitor) describeKeys(hello *api.Hello, conn peerConn) {
 	hello.AdmitsPairingKey = conn.relation.Peer.PairingKey != ""
 	allRecordsSwitched := !slices.ContainsFunc(records, func(f events.PeerAdded) bool { return !f.DialsWithPairingKey })
 	hello.DialsWithPairingKey = conn.relation.Peer.DialsWithPairingKey && allRecordsSwitched
+	if statelog.Get(m.stateLog, (*state.State).SupportsPasses) {
+		hello.PassHash = peers.HashPass(m.dialer.Pass(conn.relation.Peer))
+	}
 }
 
 // admitOffered stores the pairing key (the login key specific to this pair of sites) that a peer has named in a hello
 // message, so that this site admits the key. The caller must have verified the hello's signature. If the hello has no
 // valid key, or this site cannot use pairing keys, the stored key is cleared, and the peer's general site key is
-// admitted again.
+// admitted again. It stores the hash of the peer's pass likewise.
 func (m *Monitor) admitOffered(ctx context.Context, peer events.PeerAdded, hello api.Hello) {
 	key := hello.PairingKey
 	if !keys.IsPublic(key) || m.pairingKey(peer.Peer) == "" {
 		key = ""
 	}
-	m.changeKeys(ctx, peer, func(k events.PairingKeys) events.PairingKeys { return admitting(k, key, hello.DialsWithPairingKey) })
+	passHash := hello.PassHash
+	if !m.node.Auth || len(passHash) != 2*sha256.Size || !statelog.Get(m.stateLog, (*state.State).SupportsPasses) {
+		passHash = ""
+	}
+	m.changeKeys(ctx, peer, func(k events.PairingKeys) events.PairingKeys {
+		k.PassHash = passHash
+		k.Confined = k.Confined || passHash != ""
+		return admitting(k, key, hello.DialsWithPairingKey)
+	})
 }
 
 // admitting returns k with key as the peer's pairing key, its login key for this site only. An empty key means that the
@@ -127,7 +140,7 @@ func (m *Monitor) changeKeys(ctx context.Context, peer events.PeerAdded, change 
 			}
 			f.PairingKeys = next
 			m.log.Info("the keys of a pairing have changed", "pool", f.Pool, "site", f.Site,
-				"site_key_refused", f.PairingKeyOnly, "dials_with_pairing_key", f.DialsWithPairingKey)
+				"site_key_refused", f.PairingKeyOnly, "dials_with_pairing_key", f.DialsWithPairingKey, "confined", f.Confined)
 			return &f, nil
 		})
 		if err != nil && ctx.Err() == nil {

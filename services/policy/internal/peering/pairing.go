@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
+	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/confusable"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
@@ -269,6 +270,9 @@ func (c *Pairing) takenNumbers(st *state.State, except string) []uint16 {
 // notifies the peer once it is reachable. If the peer has already ended the peering itself, peerRemove drops the record
 // that was kept to inform the operator.
 func (c *Pairing) peerRemove(ctx context.Context, r api.PeerRemoveRequest) (api.Nothing, error) {
+	if r.Forget {
+		return api.Nothing{}, c.forgetPeer(ctx, r)
+	}
 	named := func(_ *state.State, f events.PeerAdded) bool { return f.Peer == r.Peer || f.Site == r.Peer }
 	if err := c.pools.UnpairLocalPools(ctx, r.Pool, named); err != nil {
 		return api.Nothing{}, err
@@ -292,6 +296,22 @@ func (c *Pairing) peerRemove(ctx context.Context, r api.PeerRemoveRequest) (api.
 		}
 		return &events.PeerRemovalTold{Pool: r.Pool, Peer: found, At: statelog.Now()}, nil
 	})
+}
+
+// forgetPeer drops the record of a removed peer, which is then never told of its removal. The pool may be gone too.
+func (c *Pairing) forgetPeer(ctx context.Context, r api.PeerRemoveRequest) error {
+	_, err := c.stateLog.Change(ctx, "forget a peer of "+r.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
+		p := cmp.Or(st.PoolOrFormer(r.Pool), &state.Pool{})
+		found, err := findPeer(r, p.Departed)
+		if err != nil {
+			return nil, err
+		}
+		if found == "" {
+			return nil, fault.New(fault.NotFound, "the pool %q has no removed peer %q", r.Pool, r.Peer)
+		}
+		return &events.PeerRemovalTold{Pool: r.Pool, Peer: found, At: statelog.Now()}, nil
+	})
+	return err
 }
 
 // findPeer returns the UUID of the site that a request names by its UUID or its name, or "" if there is none. sites is
@@ -363,6 +383,9 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 	if err != nil {
 		return api.Peer{}, err
 	}
+	if err := c.checkIssuer(ctx, r, token, join); err != nil {
+		return api.Peer{}, err
+	}
 	reply, err := c.join(ctx, token, join)
 	if err != nil {
 		return api.Peer{}, err
@@ -382,18 +405,54 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 		if err := c.checkNewPeer(st, r.Pool, p, token, reply.Site); err != nil {
 			return nil, err
 		}
-		peer := events.PeerAdded{
-			Pool: r.Pool, Peer: token.UUID, Site: reply.Site, URL: token.URL, Direction: r.Direction, Number: reply.Number,
-			At: statelog.Now(), Token: token.Token, Key: reply.Key, Auth: token.Seed != "",
-			RemotePool: remotePoolField(token.Pool, r.Pool), Authority: token.Authority,
-		}
-		added, err = c.withOffer(st, peer, reply.Offer)
+		added, err = c.withOffer(st, issuerOf(r, token, reply), reply.Offer)
 		return added, err
 	})
 	if err != nil {
 		return api.Peer{}, err
 	}
 	return state.APIPeer(*added), nil
+}
+
+// issuerOf returns the record of the site that has issued a token, and has answered the join with reply.
+func issuerOf(r api.PeerImportRequest, token bootstrap, reply api.JoinReply) events.PeerAdded {
+	return events.PeerAdded{
+		Pool: r.Pool, Peer: token.UUID, Site: reply.Site, URL: token.URL, Direction: r.Direction, Number: reply.Number,
+		At: statelog.Now(), Token: token.Token, Key: reply.Key, Auth: token.Seed != "",
+		RemotePool: remotePoolField(token.Pool, r.Pool), Authority: token.Authority,
+	}
+}
+
+// checkIssuer returns an error if this site already logs in somewhere under the UUID of a token's issuer, and the issuer
+// is another site. That place could relay those logins, so the issuer must not get to admit their key. Only a join shows
+// the issuer's own key, so checkIssuer joins with a pairing key that it then drops. The real join then replaces it.
+func (c *Pairing) checkIssuer(ctx context.Context, r api.PeerImportRequest, token bootstrap, join api.JoinRequest) error {
+	logsIn := statelog.Get(c.stateLog, func(st *state.State) bool {
+		known := st.Relation(token.UUID, statelog.Now())
+		return slices.ContainsFunc(append(known.Former, known.Peer), func(f events.PeerAdded) bool { return f.Auth && f.URL != "" })
+	})
+	if !logsIn || join.Offer == nil {
+		return nil
+	}
+	unused, err := keys.New()
+	if err != nil {
+		return err
+	}
+	own := api.Endpoint{}
+	if join.URL != "" {
+		own = c.stateLog.Endpoint(c.node)
+	}
+	if join.Offer, err = c.offerKey(unused.Public(), token.UUID, token.Token, own); err != nil {
+		return err
+	}
+	reply, err := c.join(ctx, token, join)
+	if err != nil {
+		return err
+	}
+	_, err = statelog.Query(ctx, c.stateLog, func(st *state.State) (*events.PeerAdded, error) {
+		return c.withOffer(st, issuerOf(r, token, reply), reply.Offer)
+	})
+	return err
 }
 
 // joinRequest builds the request with which this site presents a token to the site that issued it, to become its peer.

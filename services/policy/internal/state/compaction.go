@@ -134,7 +134,7 @@ func scheduleSlot(pool, path, name string, ofDirectory bool) slot {
 }
 
 // onlyMovesPeer reports whether a fact changes nothing of a known peer but its address, certificate authority, pairing
-// keys or bandwidth cap.
+// keys or settings.
 func (c *Compaction) onlyMovesPeer(f *events.PeerAdded) bool {
 	p := c.state.Pools[f.Pool]
 	if p == nil {
@@ -145,6 +145,7 @@ func (c *Compaction) onlyMovesPeer(f *events.PeerAdded) bool {
 	was.Authority = f.Authority
 	was.PairingKeys = f.PairingKeys
 	was.Bandwidth = f.Bandwidth
+	was.AcceptRepairs = f.AcceptRepairs
 	return was == *f
 }
 

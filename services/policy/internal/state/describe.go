@@ -267,7 +267,7 @@ func APIPeer(f events.PeerAdded) api.Peer {
 	return api.Peer{
 		Peer: f.Peer, Site: f.Site, URL: redact.URL(f.URL), Direction: f.Direction, Since: f.At,
 		RemotePool: f.RemotePool, SameSite: f.SameSite, OwnAuthority: f.Authority != "", Bandwidth: f.Bandwidth,
-		PairingKeys: admitsOnlyPairingKey && dialsOnlyWithPairingKey,
+		PairingKeys: admitsOnlyPairingKey && dialsOnlyWithPairingKey, Confined: f.Confined, AcceptRepairs: f.AcceptRepairs,
 	}
 }
 

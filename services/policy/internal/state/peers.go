@@ -103,6 +103,8 @@ type Relation struct {
 	RemoteNames map[string]string // the other site's name for each shared pool
 	// SupportsPairingKeys is [State.SupportsPairingKeys].
 	SupportsPairingKeys bool
+	// SupportsPasses is [State.SupportsPasses].
+	SupportsPasses bool
 }
 
 // LocalPool returns the shared pool that has the given name at the other site.
@@ -122,6 +124,7 @@ func (s *State) Relation(site string, now events.Instant) (r Relation) {
 	r.Site = site
 	r.RemoteNames = map[string]string{}
 	r.SupportsPairingKeys = s.SupportsPairingKeys()
+	r.SupportsPasses = s.SupportsPasses()
 	// A record with an address wins over one without, and among those with an address the latest wins.
 	keepIfNewest := func(f events.PeerAdded) {
 		if r.Peer.URL == "" || (f.URL != "" && f.At > r.Peer.At) {
@@ -185,6 +188,11 @@ func (s *State) PeerSites() []string {
 // SupportsPairingKeys reports whether all live nodes can use and admit pairing keys.
 func (s *State) SupportsPairingKeys() bool {
 	return s.nodeLacking(func(t events.Traits) bool { return t.PairingKeys }) == ""
+}
+
+// SupportsPasses reports whether all live nodes are at [events.LevelPasses].
+func (s *State) SupportsPasses() bool {
+	return s.nodeLacking(func(t events.Traits) bool { return t.Level >= events.LevelPasses }) == ""
 }
 
 // RecordsOf returns a site's record in each pool that it shares, sorted by pool.

@@ -11,12 +11,29 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 )
 
-// This file supports sources of release 0.1.0, which have no feeds. JetStream delivers their journals over the same
-// link, each up to 4 MiB at a time, and they publish a head of each directory every second.
+// This file supports sources of earlier releases. Those of 0.1.0 have no feeds. JetStream delivers their journals over
+// the same link, each up to 4 MiB at a time, and they publish a head of each directory every second.
+
+// readJournalV060 opens a journal at the JetStream of a source up to release 0.6.0, whose host does not read it for
+// others. It first checks that the directory is open there, because a later release's NATS would ignore the request.
+func (s *Source) readJournalV060(ctx context.Context, stream string) (*bus.Log, error) {
+	if err := api.SyncCheck.Do(ctx, s, api.SyncCheckRequest{Follower: s.Follower, Site: s.FollowerSite}); err != nil {
+		return nil, err
+	}
+	return s.existingLog(ctx, stream)
+}
+
+// existingLog opens a journal at the source's JetStream.
+func (s *Source) existingLog(ctx context.Context, stream string) (*bus.Log, error) {
+	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
+	defer cancel()
+	return s.Link.Bulk.ExistingLog(ctx, stream)
+}
 
 // claimTimeout is how long heads may name a tag whose claim has not arrived. Then the source's journal is located
 // again: it may have lost messages that were already read, and continued differently.
@@ -115,11 +132,14 @@ func (s *Source) subscribeHeads(heads chan *nats.Msg) (*nats.Subscription, error
 
 // OpenJournalIfV010 opens the journal of a source of release 0.1.0, which has no feeds. It does nothing for later
 // releases.
-func (s *Source) OpenJournalIfV010(ctx context.Context) error {
+func (s *Source) OpenJournalIfV010(ctx context.Context) (err error) {
 	if s.Registration.Feeds {
 		return nil
 	}
-	return s.OpenJournal(ctx)
+	if s.Journal == nil || s.Journal.Name() != s.Registration.Stream {
+		s.Journal, err = s.existingLog(ctx, s.Registration.Stream)
+	}
+	return err
 }
 
 // Preopen opens the journal that the last session read through JetStream, if src is the same site as then, and sets

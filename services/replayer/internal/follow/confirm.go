@@ -124,6 +124,8 @@ func (s *Session) Confirmation(complete bool) api.Confirmation {
 func (s *Source) confirm(ctx context.Context, confirmation api.Confirmation) error {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout(s.Timeouts.Confirm))
 	defer cancel()
-	target := api.AsFollower(api.ToHost(s.Link.Talk.Conn(), s.Directory), events.RevisionNewest)
+	target := api.TargetFunc(func(ctx context.Context, call api.Call) error {
+		return s.sendAsFollower(ctx, call, events.RevisionNewest)
+	})
 	return api.SyncConfirm.Do(ctx, target, confirmation)
 }

@@ -262,7 +262,7 @@ func (s *Session) receive(ctx context.Context, m bus.Message) error {
 // primary is looked for.
 func (s *Session) storeSafe(ctx context.Context) error {
 	var created time.Time
-	if s.Source.Journal != nil {
+	if s.Source.Journal != nil && !s.Source.Registration.Feeds {
 		created, _ = s.Source.Journal.Opened()
 	}
 	for {

@@ -43,6 +43,7 @@ type Source struct {
 
 	Link        *link.Link
 	peer        events.PeerAdded
+	pass        string // proves this site to the source
 	Timeouts    *config.Timeouts
 	rate        *RateLimiter    // nil means no limit
 	throttled   atomic.Int32    // how many parts wait for the peer's cap
@@ -68,7 +69,7 @@ func Dial(ctx context.Context, links *link.Links, peer events.PeerAdded, rate *R
 	if err != nil {
 		return nil, err
 	}
-	s := &Source{Site: peer.Site, SiteID: peer.Peer, Link: joined, peer: peer, rate: rate, Timeouts: timeouts}
+	s := &Source{Site: peer.Site, SiteID: peer.Peer, Link: joined, peer: peer, pass: links.Pass(peer), rate: rate, Timeouts: timeouts}
 	var end context.CancelFunc
 	s.Ended, end = context.WithCancel(joined.Ended)
 	s.Leave = sync.OnceFunc(func() {
@@ -81,7 +82,7 @@ func Dial(ctx context.Context, links *link.Links, peer events.PeerAdded, rate *R
 
 // OnSameLink returns a source for single requests about a directory over the link of s. It needs no Leave.
 func (s *Source) OnSameLink(directory events.DirectoryID) *Source {
-	return &Source{Link: s.Link, peer: s.peer, Timeouts: s.Timeouts, Ended: s.Ended, Directory: directory}
+	return &Source{Link: s.Link, peer: s.peer, pass: s.pass, Timeouts: s.Timeouts, Ended: s.Ended, Directory: directory}
 }
 
 // location identifies a message in a source's journal.
@@ -135,16 +136,26 @@ func (s *Source) SetRegistration(reply source.SyncBeginReply) {
 // OpenJournal opens the journal that the source named in its reply to Register.
 func (s *Source) OpenJournal(ctx context.Context) (err error) {
 	if s.Journal == nil || s.Journal.Name() != s.Registration.Stream {
-		s.Journal, err = s.existingLog(ctx, s.Registration.Stream)
+		s.Journal, err = s.ReadJournal(ctx, s.Registration.Stream)
 	}
 	return err
 }
 
-// existingLog opens a journal at the source.
-func (s *Source) existingLog(ctx context.Context, stream string) (*bus.Log, error) {
-	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
+// ReadJournal opens the source's journal, whose name is stream, for reading through its host.
+func (s *Source) ReadJournal(ctx context.Context, stream string) (*bus.Log, error) {
+	journal, err := s.Link.Bulk.RelayedLog(ctx, stream, s.excerpt)
+	if rpc.IsNoResponder(err) {
+		return s.readJournalV060(ctx, stream)
+	}
+	return journal, err
+}
+
+// excerpt is the [bus.Relay] of the source's journal. Its replies are large, so they share the connection of objects.
+func (s *Source) excerpt(ctx context.Context, from, to uint64) (bus.Excerpt, error) {
+	ctx, cancel := s.RequestContext(ctx, s.partTimeout())
 	defer cancel()
-	return s.Link.Bulk.ExistingLog(ctx, stream)
+	request := source.SyncJournalRequest{Site: s.FollowerSite, From: from, To: to}
+	return source.SyncJournal.Call(ctx, api.ToHost(s.Link.Bulk.Conn(), s.Directory), request)
 }
 
 // openFeed requests a feed from the source's host.
@@ -265,12 +276,26 @@ func (s *Source) reading(reads events.Revision) api.Target {
 	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
 		ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
 		defer cancel()
-		err := api.AsFollower(api.ToHost(s.Link.Talk.Conn(), s.Directory), reads).Send(ctx, call)
+		err := s.sendAsFollower(ctx, call, reads)
 		if fault.CodeOf(err) == fault.Timeout {
 			s.CheckNode()
 		}
 		return err
 	})
+}
+
+// sendAsFollower sends a request with what proves this follower's site: its pass, or within a site the subject.
+func (s *Source) sendAsFollower(ctx context.Context, call api.Call, reads events.Revision) error {
+	send := func(id events.DirectoryID) error {
+		return api.AsFollower(api.ToHost(s.Link.Talk.Conn(), id), reads).Send(rpc.WithPass(ctx, s.pass), call)
+	}
+	changesRecord := call.Request == source.SyncBegin.Spec || call.Request == api.PositionReport.Spec
+	if s.peer.SameSite && changesRecord {
+		if err := send(api.Inside(s.Directory)); !rpc.IsNoResponder(err) { // as from a host of release 0.6.0
+			return err
+		}
+	}
+	return send(s.Directory)
 }
 
 // CheckNode moves the link to another node of the source's site, if only that reaches the directory's host.

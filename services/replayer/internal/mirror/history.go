@@ -141,7 +141,7 @@ func awaitSource(ctx context.Context, aheadErr error) error {
 func (s *Selector) journalCovers(ctx context.Context, own *follow.Copy, src *Remote) bool {
 	reqCtx, cancel := src.RequestContext(ctx, s.Dir.Timeouts.Request)
 	defer cancel()
-	journal, err := src.Link.Bulk.ExistingLog(reqCtx, events.JournalStream(src.Peer.There(s.Dir.Name), src.Directory))
+	journal, err := src.ReadJournal(reqCtx, events.JournalStream(src.Peer.There(s.Dir.Name), src.Directory))
 	if err != nil {
 		return false
 	}

@@ -330,7 +330,7 @@ func (r *Resync) findSurplus(ctx context.Context, src *Remote) *surplus.Surplus 
 	if err != nil || relation.Kind != lineage.Diverged || !relation.Exact {
 		return nil
 	}
-	theirs, err := src.Link.Bulk.ExistingLog(ctx, events.JournalStream(src.Peer.There(r.Dir.Name), src.Directory))
+	theirs, err := src.ReadJournal(ctx, events.JournalStream(src.Peer.There(r.Dir.Name), src.Directory))
 	if err != nil {
 		return nil
 	}
