@@ -99,6 +99,33 @@ func TestRestoredSiteKeepsRevokedKeysAndPeersOut(t *testing.T) {
 	east.Logs = nil // they report the refusals
 }
 
+func TestReplayerOfARestoredSiteFollowsNoRemovedPeer(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	east, west := harness.StartSite(t, "east"), harness.StartSite(t, "west")
+	east.CreateImage("vms/a/disk", "1MiB")
+	harness.Peers(t, "vms", east, west)
+	west.Must("mirror", "add", "vms/a")
+	harness.AwaitLevel(t, east, west, "vms/a")
+	east.Terminate() // so it does not hear of its removal
+	west.Terminate()
+	restore := west.BackUp(t)
+	west.Start()
+	west.Must("mirror", "remove", "vms/a")
+	west.Must("mirror", "peer", "remove", "vms", "east")
+	west.Terminate()
+	restore()
+
+	east.Start()
+	west.Flags = []string{"--services", "policy,notifier"}
+	west.Start()
+	west.Serve("replayer", "--services", "replayer", "--nats-url", west.URL(), "--nbd", "unix:"+west.Socket, "--http", "").AwaitReady(t)
+	harness.Await(t, harness.WaitTimeout, "the replayer stays away from east", func() error {
+		log := harness.TailOf(filepath.Join(west.Dir, "replayer.log"))
+		return harness.Unless(harness.Contains(log, "came back with a restore"), "%s", log)
+	})
+}
+
 func TestRestoredBuiltInKeyIsReplacedAgain(t *testing.T) {
 	tier.Medium(t)
 	t.Parallel()

@@ -238,7 +238,7 @@ func (s *site) remedy(err error) string {
 	case errors.Is(err, nats.ErrSecureConnWanted):
 		return "the site has no TLS: turn it on there, or write nats:// in its URL"
 	case state == OtherSite:
-		return "start the right site at that address, or restart this process to use the other one"
+		return "start the right site at that address, or restart this process to use the other one, after `tidemark context add` if it has a context for the site"
 	case state == KeyRefused:
 		return "each site has its own keys: get one with `tidemark access invite gateway` at that site, and give it with --context or --creds"
 	case state == CertificateRefused:

@@ -50,7 +50,7 @@ func process() Grant {
 			readSubjects(events.StreamPools),
 			[]string{
 				(&events.SiteNumbered{}).Subject(),
-				api.LogSync.Subject(), api.LogInfo.Subject(), api.Dashboard.Subject(),
+				api.LogSync.Subject(), api.LogInfo.Subject(), api.Dashboard.Subject(), api.AccessCompare.Subject(),
 				jsAPI + "INFO", // the account's storage limits
 				inboxes + ".>",
 			},

@@ -38,7 +38,10 @@ type guestbook struct {
 	Missing []api.Principal `json:"missing,omitempty"`
 	// Renewed are the restored keys of own users that have been replaced again.
 	Renewed []api.Principal `json:"renewed,omitempty"`
-	// Accepted are the guests that were kept out once. A node that has missed their acceptance cannot keep them out here.
+
+	// Restores counts how often the log has gone back. Accepted are the guests that were accepted or added since the last time.
+	// A node that was away meanwhile takes them for restored ones, and must not keep them out.
+	Restores int             `json:"restores,omitempty"`
 	Accepted []api.Principal `json:"accepted,omitempty"`
 
 	// Damaged is why the previous file could not be read, until an operator accepts the users.
@@ -71,6 +74,10 @@ func (b *guestbook) record(admitted []api.Principal, wentBack bool) {
 		valid := slices.DeleteFunc(slices.Concat(b.Guests, b.Missing), isOwn)
 		b.KeptOut = slices.DeleteFunc(without(admitted, valid), isOwn)
 		b.Missing = valid
+		b.Restores++
+		b.Accepted = nil
+	} else if b.Restores > 0 {
+		b.Accepted = append(b.Accepted, without(admitted, b.Guests, b.KeptOut, b.Accepted)...)
 	}
 	oldKeyInUse := slices.ContainsFunc(admitted, func(p api.Principal) bool { return isOwn(p) && slices.Contains(b.Replaced, p.Key) })
 	b.Restored = b.Restored || wentBack || oldKeyInUse
@@ -90,9 +97,19 @@ func (b *guestbook) renew(keys []api.Principal) {
 	b.Restored = b.Restored || len(keys) > 0
 }
 
-// adopt keeps out the guests that another guestbook keeps out. own has the keys of the site's own users.
-func (b *guestbook) adopt(theirs []api.Principal, own map[string]string) {
-	for _, p := range without(among(theirs, b.Guests), b.Accepted) {
+// adopt keeps out the guests that another guestbook keeps out, and admits those that it has accepted. An acceptance from
+// before the last restore does not count. own has the keys of the site's own users.
+func (b *guestbook) adopt(theirs api.KeptOut, own map[string]string) {
+	if theirs.Restores > b.Restores {
+		b.Restores = theirs.Restores
+		b.Accepted = nil
+	}
+	if theirs.Restores == b.Restores {
+		b.Guests = append(b.Guests, among(b.KeptOut, theirs.Accepted)...)
+		b.KeptOut = without(b.KeptOut, theirs.Accepted)
+		b.Accepted = append(b.Accepted, without(among(b.Guests, theirs.Accepted), b.Accepted)...)
+	}
+	for _, p := range without(among(theirs.Users, b.Guests), b.Accepted) {
 		if !isOwn(p) {
 			b.KeptOut = append(b.KeptOut, p)
 			b.Guests = without(b.Guests, b.KeptOut)

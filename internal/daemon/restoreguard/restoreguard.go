@@ -42,6 +42,8 @@ const (
 	retryDelay = time.Second
 	// shareTimeout bounds the wait for other guestbooks, whose processes may hang.
 	shareTimeout = 2 * time.Second
+	// gateInterval is how often a gate tells the other guestbooks that it exists.
+	gateInterval = 10 * time.Second
 )
 
 // Config configures a [Guard].
@@ -121,6 +123,14 @@ func (g *Guard) KeepsOut(peer events.PeerAdded) bool {
 	return has(users, grants.PrincipalOf(peer))
 }
 
+// BroughtBack is like [Guard.KeepsOut], for the reports of other processes' guestbooks.
+func BroughtBack(reports []api.AccessReport, peer events.PeerAdded) bool {
+	isPeer := func(c api.AccessChange) bool {
+		return c.Change != api.AccessMissing && has([]api.Principal{c.Principal}, grants.PrincipalOf(peer))
+	}
+	return slices.ContainsFunc(reports, func(r api.AccessReport) bool { return slices.ContainsFunc(r.Changes, isPeer) })
+}
+
 // Lists reports whether the guestbook has a key as admitted. A revocation outlasts a restore once that is false.
 func (g *Guard) Lists(key string) bool {
 	g.mu.Lock()
@@ -174,6 +184,12 @@ func (g *Guard) share(ctx context.Context) error {
 		g.adopt(theirs)
 	}
 	ready()
+	// An acceptance makes the others forget that the site has a gate, which is right only if this one has gone for good.
+	for g.cfg.Gate && wait.Sleep(ctx, gateInterval) {
+		asking, cancel := context.WithTimeout(ctx, shareTimeout)
+		_, _ = api.AccessKeptOut.Call(asking, nc, api.KeptOut{Gate: true}) // the next round tells them again
+		cancel()
+	}
 	<-ctx.Done()
 	return nil
 }
@@ -183,12 +199,15 @@ func (g *Guard) adopt(theirs api.KeptOut) api.KeptOut {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	firstGate := theirs.Gate && !g.book.Gated
-	if len(theirs.Users) > 0 || firstGate {
+	if len(theirs.Users) > 0 || theirs.Restores > 0 || firstGate {
 		g.book.Gated = g.book.Gated || theirs.Gate
-		g.book.adopt(theirs.Users, g.cfg.Own)
+		g.book.adopt(theirs, g.cfg.Own)
 		g.commit()
 	}
-	return api.KeptOut{Users: slices.Concat(g.book.KeptOut, g.book.Renewed), Gate: g.cfg.Gate}
+	return api.KeptOut{
+		Users: slices.Concat(g.book.KeptOut, g.book.Renewed), Gate: g.cfg.Gate,
+		Restores: g.book.Restores, Accepted: slices.Clone(g.book.Accepted),
+	}
 }
 
 // follow reads the stream POOLS from its newest snapshot on, and keeps the admitted users up to date. If a compaction

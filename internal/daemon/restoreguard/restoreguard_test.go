@@ -154,6 +154,26 @@ func TestGuestbooksTellEachOther(t *testing.T) {
 	demandKeptOut(t, "with a key that another node knows as replaced", fresh, "operator")
 }
 
+// A node is away while the site is restored, and while the operator adds a peer.
+func TestLateGuestbookLocksNoNewUserOut(t *testing.T) {
+	present, _, backup := restoredGuard(t)
+	present.then(t, added("new"))
+	lateFile := filepath.Join(t.TempDir(), "guests")
+	start(t, lateFile, append(slices.Clone(backup), removed("a")), "O1")
+	current := append(slices.Clone(backup), added("new"))
+	late, _ := start(t, lateFile, current, "O1")
+	late.adopt(present.adopt(late.adopt(api.KeptOut{})))
+	demandKeptOut(t, "at the node that was present", present, "a")
+	demandKeptOut(t, "at the late node", late, "a")
+
+	// Now the other node misses a removal, and the restore that undoes it.
+	late.then(t, removed("new"))
+	late, _ = start(t, lateFile, current, "O1")
+	late.adopt(present.adopt(late.adopt(api.KeptOut{})))
+	demandKeptOut(t, "after the second restore", late, "a", "new")
+	demandKeptOut(t, "at the node that has missed it", present, "a", "new")
+}
+
 func TestDamagedGuestbookLocksNoUserOut(t *testing.T) {
 	for name, damage := range map[string]func(string) string{
 		"cut off":         func(text string) string { return text[:len(text)/2] },

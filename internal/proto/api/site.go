@@ -103,6 +103,9 @@ var AccessKeptOut = ofEach[KeptOut, KeptOut]("site.kept-out", V07, Repeatable)
 type KeptOut struct {
 	Users []Principal `json:"users"`
 	Gate  bool        `json:"gate,omitempty"` // the list is that of the gate of an external NATS server
+	// Accepted are the users that were accepted or added since the last restore. Restores counts the restores.
+	Accepted []Principal `json:"accepted,omitempty"`
+	Restores int         `json:"restores,omitempty"`
 }
 
 // AccessCompare asks each process with a guestbook to compare the users that the site admits with those

@@ -138,7 +138,7 @@ func siteRows() []Condition {
 		Do:      "Start the policy service and the notifier of a node, and check that they reach NATS.",
 	}, {
 		Name: SiteRestored, Rank: Grave, From: Nodes, Alert: "SiteRestored",
-		Summary: "the site's data has gone back in time, as after a restore from a backup, and the revoked keys and removed peers in it are kept out",
+		Summary: "the site's data has gone back in time, as after a restore from a backup, and a site with keys now keeps out the revoked keys and removed peers in it",
 		Do:      "Run `tidemark access compare`, and undo or accept what it lists.",
 	}, {
 		Name: GuestbookDamaged, Rank: Broken, From: Nodes, Alert: "GuestbookDamaged",

@@ -7,12 +7,18 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
+	"tidemark/events"
 	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/daemon/restoreguard"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
+
+// guestbooksTimeout bounds the question to the guestbooks of other processes.
+const guestbooksTimeout = time.Second
 
 // defaultGuestbook is the environment variable with which the systemd units propose a location for the guestbook (see
 // package restoreguard) outside the data volume. Unlike the flag's own variable, it yields to a configuration file and
@@ -72,6 +78,7 @@ func (p *process) openGuestbook(ctx context.Context) error {
 	p.undo = append(p.undo, stop)
 	p.permitted = p.bus.ServeIdentity(serving, api.Identity{UUID: p.node.Site.UUID, Name: p.node.Site.Name})
 	if !p.cfg.serves(servicePolicy) && !p.cfg.requiresAuth() {
+		p.creds.dialer.KeptOut = func(peer events.PeerAdded) bool { return p.othersKeepOut(serving, peer) }
 		return nil
 	}
 
@@ -107,6 +114,17 @@ func (p *process) openGuestbook(ctx context.Context) error {
 	return nil
 }
 
+// othersKeepOut reports whether a restore has brought back a removed peer, for a process without a guestbook of its own.
+func (p *process) othersKeepOut(ctx context.Context, peer events.PeerAdded) bool {
+	if !wait.Fired(p.permitted) { // the server has the users of release 0.6.0
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, guestbooksTimeout)
+	defer cancel()
+	reports, _ := api.AccessCompare.Call(ctx, p.bus.Conn(), api.Nothing{}) // mirroring goes on while no policy service runs
+	return restoreguard.BroughtBack(reports, peer)
+}
+
 // gatedServers returns the names of the external NATS servers that run. It returns none while they have the users of
 // release 0.6.0, whose gate does not answer.
 func (p *process) gatedServers() []string {
@@ -124,7 +142,12 @@ func (p *process) gatedServers() []string {
 
 // keepGuestbook records the site's users in the guestbook, and answers `access compare`, until ctx ends.
 func (p *process) keepGuestbook(ctx context.Context) error {
-	stop, err := rpc.Serve(ctx, p.bus.Conn(), p.log.With("part", "guestbook"), p.guestbook.Handlers(nil)...)
+	amend := func(r *api.AccessReport) {
+		for i := range r.Changes {
+			r.Changes[i].KeptOut = r.Changes[i].KeptOut && p.node.Auth // without keys, the site cannot tell its callers apart
+		}
+	}
+	stop, err := rpc.Serve(ctx, p.bus.Conn(), p.log.With("part", "guestbook"), p.guestbook.Handlers(amend)...)
 	if err != nil {
 		return fmt.Errorf("answer requests about guests: %w", err)
 	}
