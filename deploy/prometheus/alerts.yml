@@ -226,7 +226,7 @@ groups:
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="site_restored"})
         labels: { severity: critical, condition: site_restored }
         annotations:
-          summary: "{{ $labels.subject }} at {{ $labels.site }}: the site's data has gone back in time, as after a restore from a backup, and the revoked keys and removed peers in it are kept out"
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the site's data has gone back in time, as after a restore from a backup, and a site with keys now keeps out the revoked keys and removed peers in it"
           description: "Run `tidemark access compare`, and undo or accept what it lists."
           runbook: docs/operate/monitoring.md#alerts
       - alert: GuestbookDamaged

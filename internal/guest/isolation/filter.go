@@ -11,13 +11,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Verdicts: TC_ACT_OK and TC_ACT_SHOT of linux/pkt_cls.h.
+// Results: TC_ACT_OK and TC_ACT_SHOT of linux/pkt_cls.h.
 const (
 	pass = 0
 	drop = 2
 )
 
-// filter gives a frame one verdict if it matches any of the patterns, and otherwise another.
+// filter gives a frame one result if it matches any of the patterns, and otherwise another.
 type filter struct {
 	patterns         []pattern
 	ifAny, otherwise uint32
@@ -33,7 +33,7 @@ func equals(at, size, want uint32) field {
 	return field{at: at, size: size, mask: math.MaxUint32, want: want}
 }
 
-// program returns the filter in classic BPF, which needs no compiler and no further module for its verdicts.
+// program returns the filter in classic BPF, which needs no compiler and no further module for its results.
 func (f filter) program() (program []bpf.Instruction) {
 	const perField = 5 // instructions
 	for _, p := range f.patterns {
@@ -65,7 +65,7 @@ const (
 	tcaBPFOpsLen    = 4
 	tcaBPFOps       = 5
 	tcaBPFFlags     = 8
-	bpfDirectAction = 1 // the program's result is the verdict
+	bpfDirectAction = 1 // the program's result is the result
 )
 
 // tcMessage is struct tcmsg.

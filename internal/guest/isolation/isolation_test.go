@@ -16,17 +16,17 @@ const (
 	answer = "525400000002 525400000001 0800 45 0000000000 4000 40 06 0000 c6120709 c6120701 0050 fd80 000000000000000050 12"
 )
 
-func verdict(t *testing.T, f filter, frame []byte) int {
+func result(t *testing.T, f filter, frame []byte) int {
 	t.Helper()
 	machine, err := bpf.NewVM(f.program())
 	if err != nil {
 		t.Fatal(err)
 	}
-	verdict, err := machine.Run(frame)
+	result, err := machine.Run(frame)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return verdict
+	return result
 }
 
 func frameOf(t *testing.T, text, old, replacement string) []byte {
@@ -62,14 +62,14 @@ func TestWhatReachesTheHost(t *testing.T) {
 		"rewritten for a container": {answer, "c6120701", "ac110002", drop},
 		"from a real address":       {answer, "c6120709", "c0a87a09", drop},
 	} {
-		if got := verdict(t, f, frameOf(t, c.frame, c.old, c.replacement)); got != c.want {
-			t.Errorf("%s: verdict %d", name, got)
+		if got := result(t, f, frameOf(t, c.frame, c.old, c.replacement)); got != c.want {
+			t.Errorf("%s: result %d", name, got)
 		}
 	}
 	for _, text := range []string{arp, dhcp, answer} {
 		frame := frameOf(t, text, "", "")
 		for n := range frame {
-			if verdict(t, f, frame[:n]) != drop {
+			if result(t, f, frame[:n]) != drop {
 				t.Errorf("%x passes", frame[:n])
 			}
 		}
@@ -78,8 +78,8 @@ func TestWhatReachesTheHost(t *testing.T) {
 
 func TestNoFrameGoesPastTheBridge(t *testing.T) {
 	for to, want := range map[string]int{"0180c2000000": drop, "0180c200000e": drop, "0180c2000010": pass, "525400000002": pass} {
-		if got := verdict(t, tapFilter(), frameOf(t, dhcp, "ffffffffffff", to)); got != want {
-			t.Errorf("to %s: verdict %d", to, got)
+		if got := result(t, tapFilter(), frameOf(t, dhcp, "ffffffffffff", to)); got != want {
+			t.Errorf("to %s: result %d", to, got)
 		}
 	}
 }

@@ -137,11 +137,20 @@ func (t *Tracker) IsFormerPeer(pool string, f events.PositionCommitted) bool {
 // Disconnected returns the followers for which a directory's journal no longer retains entries.
 func (t *Tracker) Disconnected(id events.DirectoryID) []string { return t.Positions.Disconnected(id) }
 
+// recordsMax bounds the names under which another site may follow one directory. Each keeps a record in POSITIONS, and no
+// directory of the site works once that stream is full.
+const recordsMax = 128
+
 // Register durably records f as a connected follower of a directory's journal, which then retains the entries after
 // f.Mark. It returns [fault.Denied] if the follower uses the name of this node's own copy.
 func (t *Tracker) Register(ctx context.Context, b *bus.Bus, f events.PositionCommitted) error {
 	if f.Client == t.Self() {
 		return fault.New(fault.Denied, "client %q is this node's own copy", f.Client)
+	}
+	_, sequence := t.Positions.Last(f.Directory, f.Client)
+	if sequence == 0 && f.Site != t.node.Site.UUID && t.Positions.Records(f.Directory, f.Site) >= recordsMax {
+		return fault.New(fault.Denied, "the site of client %q has followed this directory under %d names already: "+
+			"give its node one of the earlier names, with --node", f.Client, recordsMax)
 	}
 	// The pin keeps the journal from being trimmed until the record is stored.
 	release := t.Positions.Pin(f.Directory, f.Client, f.Mark.Position)
@@ -430,6 +439,10 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 	// Only the owner may set Registered, because such a record reconnects a disconnected follower.
 	f.Registered = false
 	f.Role = events.Slave
+	// Only this site sets these, and an incarnation of any length could fill the stream.
+	f.Incarnation = ""
+	f.Epoch = 0
+	f.Idle = 0
 	f.Reads = rpc.Reads(ctx)
 	f.Copying = rpc.Copying(ctx)
 	f.LagAllowed = rpc.LagAllowed(ctx)
@@ -452,7 +465,8 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 		return reply, fault.New(fault.Usage, "client %s: state %.20q", f.Client, string(f.State))
 	}
 
-	f.Starts = cmp.Or(rpc.HistoryStarts(ctx), known.starts) // a follower that has just opened reports no starts yet
+	starts := events.HistoryStartsOf(rpc.HistoryStarts(ctx).Positions()) // that bounds their length
+	f.Starts = cmp.Or(starts, known.starts)                              // a follower that has just opened reports no starts yet
 	reply.Twice, err = r.Followers.trackDuplicates(ctx, r.Bus, &f)
 	if err != nil {
 		return reply, err

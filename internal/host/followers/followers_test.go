@@ -3,11 +3,16 @@ package followers_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"strings"
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host/followers"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 )
 
 // foldFollowers starts a site with a fold of its followers, and returns what a follower reports there.
@@ -91,4 +96,38 @@ func TestOverruleYieldsToRegistration(t *testing.T) {
 	report.Registered = true
 	say(9)
 	overruleLeaves(events.ClientConnected)
+}
+
+func TestPeerCannotFillThePositions(t *testing.T) {
+	t.Parallel()
+	at, tracker, report, _ := foldFollowers(t)
+	ctx := t.Context()
+	report.Site = "west"
+	var err error
+	for i := 0; err == nil && i < 1000; i++ {
+		report.Client = fmt.Sprint("west.", i)
+		err = tracker.Register(ctx, at.Bus, report)
+	}
+	if fault.CodeOf(err) != fault.Denied {
+		t.Fatalf("after %s: %v", report.Client, err)
+	}
+	report.Client = "west.0"
+	if err := tracker.Register(ctx, at.Bus, report); err != nil {
+		t.Fatal("under an earlier name:", err)
+	}
+
+	reports := followers.Reports{Bus: at.Bus, Site: at.Node.Site.UUID, Pool: "vms", Directory: report.Directory, Followers: tracker}
+	stop, err := rpc.Serve(ctx, at.Bus.Conn(), at.Log, reports.Handlers()...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stop()
+	report.Incarnation = strings.Repeat("x", 10_000)
+	if err := api.PositionReport.Do(ctx, api.ToHost(at.Bus.Conn(), report.Directory), api.PositionReportRequest{Position: report}); err != nil {
+		t.Fatal(err)
+	}
+	m, err := at.Bus.Last(ctx, events.StreamPositions, events.PositionSubject(report.Directory, report.Client))
+	if err != nil || len(m.Data) > 1000 {
+		t.Errorf("the record has %d bytes: %v", len(m.Data), err)
+	}
 }

@@ -235,6 +235,11 @@ func (p *Positions) Followers(id events.DirectoryID) []events.PositionCommitted 
 	return p.list(id, func(c *follower) bool { return c.fact.State != events.ClientRemoved })
 }
 
+// Records returns how many followers of a site have a record for a directory, including removed ones.
+func (p *Positions) Records(id events.DirectoryID, site string) int {
+	return len(p.list(id, func(c *follower) bool { return c.fact.Site == site }))
+}
+
 // Disconnected returns the names of a directory's followers that the journal does not wait
 // for any more, sorted.
 func (p *Positions) Disconnected(id events.DirectoryID) []string {
