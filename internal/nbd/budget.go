@@ -46,7 +46,7 @@ type budget struct {
 
 // waiter is a request in the queue.
 type waiter struct {
-	ready  bool // it needs nothing more from its client
+	ready  bool // it needs nothing more from its client, or cannot go on without memory
 	cancel context.CancelCauseFunc
 }
 
@@ -54,6 +54,8 @@ type waiter struct {
 type charge struct {
 	bytes int
 	reads int // of those bytes, how many are for READs
+	// share limits the bytes too, unless it is nil. A request waits for it before it joins the queue of all.
+	share *semaphore.Weighted
 }
 
 func newBudget(l Limits) *budget {
@@ -80,18 +82,19 @@ func (b *budget) watch(h holder) (stop func()) {
 
 // tryAcquire takes c if that is free and no request waits for it.
 func (b *budget) tryAcquire(c charge) bool {
-	if c.reads > 0 && !b.reads.TryAcquire(int64(c.reads)) {
+	part, n := b.partFor(c)
+	if part != nil && !part.TryAcquire(n) {
 		return false
 	}
 	if !b.bytes.TryAcquire(int64(c.bytes)) {
-		b.release(charge{reads: c.reads})
+		b.releasePart(c)
 		return false
 	}
 	return true
 }
 
-// acquire waits for c. Unless the request is ready, which means that it is a WRITE whose data has arrived, the wait may
-// end with [errDiverted].
+// acquire waits for c. Unless the request is ready, which means that it is a WRITE whose data has arrived or finds no
+// room in the spool, the wait may end with [errDiverted].
 func (b *budget) acquire(ctx context.Context, c charge, ready bool) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -111,12 +114,12 @@ func (b *budget) acquire(ctx context.Context, c charge, ready bool) error {
 
 	if c.reads > 0 {
 		defer time.AfterFunc(b.patience, func() { cancel(errDiverted) }).Stop()
-		if b.reads.Acquire(ctx, int64(c.reads)) != nil {
-			return context.Cause(ctx)
-		}
+	}
+	if part, n := b.partFor(c); part != nil && part.Acquire(ctx, n) != nil {
+		return context.Cause(ctx)
 	}
 	if b.bytes.Acquire(ctx, int64(c.bytes)) != nil {
-		b.release(charge{reads: c.reads})
+		b.releasePart(c)
 		return context.Cause(ctx)
 	}
 	return nil
@@ -126,8 +129,20 @@ func (b *budget) release(c charge) {
 	if c.bytes > 0 {
 		b.bytes.Release(int64(c.bytes))
 	}
+	b.releasePart(c)
+}
+
+// partFor returns the part of the budget to which c is limited, or nil, and how much c takes of it.
+func (b *budget) partFor(c charge) (part *semaphore.Weighted, n int64) {
 	if c.reads > 0 {
-		b.reads.Release(int64(c.reads))
+		return b.reads, int64(c.reads)
+	}
+	return c.share, int64(c.bytes)
+}
+
+func (b *budget) releasePart(c charge) {
+	if part, n := b.partFor(c); part != nil {
+		part.Release(n)
 	}
 }
 

@@ -42,7 +42,7 @@ func exhaust(t *testing.T, s *running, d *nbdtest.Disk) (release func()) {
 func TestBytesInFlightAreBoundedOverAllConnections(t *testing.T) {
 	const conns, size = 24, 30 << 20
 	d := largeDisk()
-	s := serve(t, tight(), d)
+	s := serveExports(t, tight(), &scattered{Exports: nbdtest.NewExports(d)})
 	good := s.simple(t)
 	payload := make([]byte, size-1)
 	var before, after runtime.MemStats

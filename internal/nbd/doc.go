@@ -32,7 +32,8 @@
 // budget, it keeps its part of the budget only briefly (budget.go). The data of its WRITE then goes to a file until it is
 // complete (payload.go, spool.go). The data of its replies is dropped, and read again in pieces as it accepts them
 // (pieces.go). The requests that were waiting go on in the same two ways, so their wait does not grow with the number
-// of slow clients. If the file cannot be written, the WRITE keeps its memory, under [Limits.StallTimeout].
+// of slow clients. If the file cannot be written, the WRITE keeps its memory, under [Limits.StallTimeout]. So the
+// incomplete WRITEs of a directory get only a share of the budget, and of the files (share.go).
 //
 // # TLS
 //

@@ -324,6 +324,9 @@ func (o *outbox) releaseTaken(err error) {
 	}
 	o.writingSince = time.Time{}
 	o.clearInterrupt()
+	if err == nil && o.copying {
+		o.requeueUnfinished()
+	}
 	budget := o.subtract(o.taken)
 	o.mu.Unlock()
 	if err != nil && budget.bytes > 0 {
@@ -353,8 +356,8 @@ func (o *outbox) subtract(rs []*request) (budget charge) {
 	return budget
 }
 
-// markAtDevice records that an admitted request is being passed to the device, so that the end of the session waits for
-// the request's reply.
+// markAtDevice records that a WRITE has all its data and is being passed to the device. It leaves its directory's share,
+// and the end of the session waits for its reply.
 func (o *outbox) markAtDevice(r *request) {
 	if r.atDevice {
 		return
@@ -363,6 +366,10 @@ func (o *outbox) markAtDevice(r *request) {
 	defer o.mu.Unlock()
 	r.atDevice = true
 	o.atDevice++
+	if r.inBudget {
+		o.budget.releasePart(r.charge(r.memory))
+	}
+	r.arriving = false
 }
 
 // discard releases an admitted request that gets no reply, because it did not arrive completely.
@@ -370,6 +377,7 @@ func (o *outbox) discard(r *request) {
 	if r.inBudget {
 		o.budget.divert() // as in releaseTaken
 	}
+	o.giveBack(r) // subtract knows nothing of shares
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.budget.release(o.subtract([]*request{r}))

@@ -70,7 +70,7 @@ func (s *session) readPayload(p *payload) error {
 // spoolPayload gives up the memory of a WRITE, lets its data arrive in the spool, and then brings the data back into
 // memory. If the spool fails, p lacks its end. Either way the request has memory, unless the result is an error.
 func (s *session) spoolPayload(ctx context.Context, r *request, p *payload) error {
-	file := spoolFile{spool: s.server.spool}
+	file := spoolFile{spool: s.server.spool, share: s.share}
 	defer file.close()
 	appended := func(data []byte) bool {
 		err := file.append(data)
@@ -100,6 +100,7 @@ func (s *session) spoolPayload(ctx context.Context, r *request, p *payload) erro
 		p.have += len(part)
 	}
 
+	r.arriving = p.have < p.size
 	if err := s.awaitMemory(ctx, r, true); err != nil {
 		return err
 	}

@@ -4,12 +4,16 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"math/bits"
 	"slices"
 	"time"
+
+	"tidemark/internal/nbd/wire"
 )
 
 // A READ that has got no memory, or has had to yield it, reads its data in pieces as its client accepts them. The
 // request is unanswered until its last byte, so the newer data of a later piece is as valid as that of the first.
+// If the client allows it, each piece is a chunk of its own. Then an error, or other replies, can follow any piece.
 const (
 	// pieceMin is the size of a piece that needs nothing of the budget. Pieces begin at multiples of it within their
 	// request, so no block of the device comes from two reads.
@@ -56,8 +60,17 @@ func (o *outbox) shed() {
 			keep := min(len(r.reply), nextPiece-position)
 			r.unread += len(r.reply) - keep
 			r.reply = bytes.Clone(r.reply[:keep])
+			r.unframe()
 		}
 		o.free(r)
+	}
+}
+
+// unframe drops the header of a READ's reply if nothing of that is sent or read, and the client allows several chunks.
+func (r *request) unframe() {
+	if r.session.structured && r.Flags&wire.CmdFlagDF == 0 && r.unread == int(r.Length) && len(r.reply) == chunkHeaderSize {
+		r.reply = nil
+		r.unframed = r.unread
 	}
 }
 
@@ -96,11 +109,12 @@ func (o *outbox) clearInterrupt() {
 }
 
 // writeCopies sends the replies in o.taken by way of the buffer o.small. So while it waits for the client, it uses no
-// request's buffer, and those can be dropped at any time.
+// request's buffer, and those can be dropped at any time. Of a reply in several chunks it sends only one.
 func (o *outbox) writeCopies() error {
 	for _, r := range o.taken {
+		hadPiece := false
 		for {
-			copied, needsPiece := o.copyReply(r)
+			copied, needsPiece := o.copyReply(r, hadPiece)
 			if copied {
 				break
 			}
@@ -113,14 +127,26 @@ func (o *outbox) writeCopies() error {
 			if err := o.readPiece(r); err != nil {
 				return err
 			}
+			hadPiece = true
 		}
 	}
 	return o.sendCopies()
 }
 
-// copyReply moves as much of r's reply to o.small as fits. It reports whether that was the last of it, or else whether
-// the device must be read next. A header waits for the first piece, so that it can still become that of an error.
-func (o *outbox) copyReply(r *request) (copied, needsPiece bool) {
+// requeueUnfinished moves the requests that have further chunks from o.taken to the end of the queue. The caller holds mu.
+func (o *outbox) requeueUnfinished() {
+	unfinished := func(r *request) bool { return r.unread > 0 }
+	for _, r := range o.taken {
+		if unfinished(r) {
+			o.queue = append(o.queue, r)
+		}
+	}
+	o.taken = slices.DeleteFunc(o.taken, unfinished)
+}
+
+// copyReply moves as much of r's reply to o.small as fits. It reports whether that was all for this batch, or else
+// whether the device must be read next. A header waits for the first piece, so that it can still become that of an error.
+func (o *outbox) copyReply(r *request, hadPiece bool) (copied, needsPiece bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if r.unread == 0 || r.unread < int(r.Length) {
@@ -133,7 +159,8 @@ func (o *outbox) copyReply(r *request) (copied, needsPiece bool) {
 		r.reply = nil
 	}
 	o.free(r)
-	return r.unread == 0, r.unread > 0
+	copied = r.unread == 0 || (hadPiece && r.unread == r.unframed)
+	return copied, !copied
 }
 
 func (o *outbox) sendCopies() error {
@@ -146,15 +173,19 @@ func (o *outbox) sendCopies() error {
 }
 
 // readPiece appends the next piece of a READ's data to r.reply, which has at most a header. Pieces grow with what the
-// client has accepted, while the budget has room. r has no memory, so no other goroutine changes it meanwhile.
+// client has accepted, while there is memory. r has nothing of the budget, so no other goroutine changes it meanwhile.
 //
-// NBD cannot report a failure in the middle of data. So once the reply has begun, a failure ends the connection.
+// No failure can be reported within the data that a header has announced. There, it ends the connection.
 func (o *outbox) readPiece(r *request) error {
 	position := int(r.Length) - r.unread
-	size := min(r.unread, position, pieceMax)
+	beginsChunk := r.unread == r.unframed
+	size := min(r.unread, max(position, pieceMin), pieceMax)
+	if !beginsChunk {
+		size = min(size, r.unread-r.unframed)
+	}
 	inBudget := size > pieceMin && o.budget.tryAcquire(r.charge(memoryFor(size)))
 	if !inBudget {
-		size = min(r.unread, pieceMin)
+		size = o.reserveExempt(r, size)
 	}
 	buf := r.session.server.buffers.get(size)
 
@@ -168,13 +199,18 @@ func (o *outbox) readPiece(r *request) error {
 	if err != nil { // buf is not reused, because an abandoned device may still fill it
 		r.session.server.metrics.countFailure(r)
 		var header [headroom]byte
-		if begun := len(r.reply) < len(r.dataHeader(header[:0])); begun {
+		if begun := !beginsChunk && len(r.reply) < len(r.dataHeader(header[:0])); begun {
 			return fmt.Errorf("read the rest of a reply: %w", err)
 		}
 		r.hasData = false
 		r.unread = 0
+		r.unframed = 0
 		r.reply = r.errorReply(err)
 		return nil
+	}
+	if beginsChunk {
+		r.reply = r.chunkHeader(r.head[:0], position, size)
+		r.unframed -= size
 	}
 	reply := buf.b[headroom-len(r.reply) : headroom+size]
 	copy(reply, r.reply)
@@ -182,6 +218,21 @@ func (o *outbox) readPiece(r *request) error {
 	r.reply = reply
 	r.unread -= size
 	return nil
+}
+
+// reserveExempt returns the size of a piece of at most size bytes that needs nothing of the budget. A piece of more than
+// pieceMin takes the connection's own allowance, unless a request waits for memory.
+func (o *outbox) reserveExempt(r *request, size int) int {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	room := 1 << bits.Len(uint(o.exemptMax-o.exempt)) / 2 // the largest buffer that fits
+	if min(size, room) <= pieceMin || o.wakeWaiter != nil {
+		return min(size, pieceMin)
+	}
+	size = min(size, room)
+	r.memory = memoryFor(size)
+	o.exempt += r.memory
+	return size
 }
 
 // awaitRead reads from the device, unless the session is given up first. The caller holds mu, which is released meanwhile.

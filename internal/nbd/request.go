@@ -19,10 +19,12 @@ type request struct {
 	memory   int     // bytes of memory that it has reserved
 	inBudget bool    // memory is taken from the budget, not from exemptBytes
 	atDevice bool    // it was, or will be, passed to the device
+	arriving bool    // it is a WRITE that still waits for data
 	buf      *buffer // holds a reply with data, or the data of a WRITE that is lent to a [Borrower]
 	reply    []byte  // wire form
 	hasData  bool    // reply is that of a READ that has succeeded
 	unread   int     // bytes of that data which follow reply, and must still be read from the device
+	unframed int     // of those bytes, how many no header announces yet: they get chunks of their own
 	long     bool    // it counts in [session].longStatus
 	head     [64]byte
 }
@@ -31,6 +33,9 @@ type request struct {
 func (r *request) charge(n int) charge {
 	if r.Command == wire.CmdRead {
 		return charge{bytes: n, reads: n}
+	}
+	if r.arriving {
+		return charge{bytes: n, share: r.session.share.arriving}
 	}
 	return charge{bytes: n}
 }
@@ -66,6 +71,7 @@ func (r *request) completeUnread() {
 	r.reply = r.dataHeader(r.head[:0])
 	r.hasData = true
 	r.unread = int(r.Length)
+	r.unframe()
 	r.session.sendReply(r, 0)
 }
 
@@ -96,8 +102,20 @@ func (r *request) dataHeader(b []byte) []byte {
 	case r.Length == 0: // a data chunk must not be empty
 		return wire.AppendChunk(b, wire.ChunkDone, wire.ChunkNone, r.Cookie, 0)
 	}
-	b = wire.AppendChunk(b, wire.ChunkDone, wire.ChunkOffsetData, r.Cookie, r.Length+8)
-	return binary.BigEndian.AppendUint64(b, r.Offset)
+	return r.chunkHeader(b, 0, int(r.Length))
+}
+
+// chunkHeaderSize is the size of what precedes the data in a chunk.
+const chunkHeaderSize = wire.StructuredSize + 8
+
+// chunkHeader appends the header of a chunk with size bytes of a READ's data, from position on.
+func (r *request) chunkHeader(b []byte, position, size int) []byte {
+	var flags uint16
+	if position+size == int(r.Length) {
+		flags = wire.ChunkDone
+	}
+	b = wire.AppendChunk(b, flags, wire.ChunkOffsetData, r.Cookie, uint32(size)+8)
+	return binary.BigEndian.AppendUint64(b, r.Offset+uint64(position))
 }
 
 // maxDescriptors limits the extents in one answer, over all its contexts. A client requests the rest again. The

@@ -68,6 +68,7 @@ type Server struct {
 	admission    *admission
 	budget       *budget
 	spool        *spool
+	shares       shares
 	largeSockets *semaphore.Weighted // of sockets with a large buffer
 }
 
@@ -88,6 +89,7 @@ func New(c Config) *Server {
 		admission:    newAdmission(l),
 		budget:       newBudget(l),
 		spool:        newSpool(c.Spool, 2*l.BytesTotal),
+		shares:       shares{byDirectory: map[string]*share{}},
 		largeSockets: semaphore.NewWeighted(int64(l.largeSockets)),
 		buffers:      buffers{guard: c.Memory, pooledMax: memory.Cap(largestPayload, c.Memory.Budget().Requests/pooledPart)},
 	}
@@ -256,6 +258,7 @@ func (s *Server) recycle(rs []*request) {
 		r.weight = 0
 		r.hasData = false
 		r.unread = 0
+		r.unframed = 0
 		r.long = false
 		r.atDevice = false
 		s.requests.Put(r)

@@ -29,6 +29,7 @@ type session struct {
 	structured bool          // structured replies were agreed
 	contexts   []metaContext // that were selected
 	payloadMax uint32
+	share      *share // of its directory
 
 	in  *inbox
 	out *outbox
@@ -65,6 +66,9 @@ func (s *session) run(ctx context.Context, log *slog.Logger) {
 	work, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer s.releaseSocketBuffer()
+	var leave func()
+	s.share, leave = s.server.shares.join(directoryOf(s.info.Name), s.server.limits)
+	defer leave()
 	defer s.server.budget.watch(s.in)()
 	defer s.server.budget.watch(s.out)()
 
@@ -200,7 +204,8 @@ func (s *session) dispatch(ctx context.Context, r *request) error {
 	if refused == nil && (r.Command == wire.CmdRead || r.Command == wire.CmdWrite) {
 		r.weight = int(r.Length)
 	}
-	if r.Command == wire.CmdWrite && !s.in.buffered(r.weight) {
+	r.arriving = r.Command == wire.CmdWrite && !s.in.buffered(r.weight)
+	if r.arriving {
 		// A session that ends waits for the requests that are at the device. It must not wait for data that the client
 		// may never send, so this WRITE counts only once its data has arrived.
 		r.atDevice = false
@@ -269,7 +274,7 @@ func (s *session) admit(ctx context.Context, r *request) error {
 		return err
 	}
 
-	err = s.awaitMemory(ctx, r, r.Command == wire.CmdWrite && s.in.buffered(r.weight))
+	err = s.awaitMemory(ctx, r, r.Command == wire.CmdWrite && !r.arriving)
 	if err != nil && !errors.Is(err, wire.ESHUTDOWN) && !errors.Is(err, errDiverted) {
 		s.out.discard(r)
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -14,6 +15,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -185,6 +187,31 @@ func (b borrower) WriteBorrowed(ctx context.Context, p []byte, off uint64, fua b
 	b.Write(ctx, p, off, fua, done)
 }
 
+// scattered opens each session in a directory of its own, so that no share keeps slow clients from taking all memory.
+type scattered struct {
+	nbd.Exports
+	opened atomic.Int32
+}
+
+type moved struct {
+	borrower
+	info nbd.Info
+}
+
+func (m moved) Info() nbd.Info { return m.info }
+
+func (e *scattered) Open(ctx context.Context, name string) (nbd.Device, error) {
+	d, err := e.Exports.Open(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	info := d.Info()
+	info.Name = fmt.Sprint(e.opened.Add(1), "/", name)
+	return moved{borrower{d}, info}, nil
+}
+
+func scatter(_ *lab, c *nbd.Config) { c.Exports = &scattered{Exports: c.Exports} }
+
 // Every slow client finishes in the end, and must get what it would have got alone.
 func TestSlowClientsDelayNobodyElse(t *testing.T) {
 	data := noise(largest)
@@ -199,6 +226,8 @@ func TestSlowClientsDelayNobodyElse(t *testing.T) {
 		"writes that are only announced": {200, 300 << 10, wire.CmdWrite, stalls(1), atOnce, nil},
 		"writes without their last byte": {24, largest, wire.CmdWrite, stalls(largest - 1), atOnce, nil},
 		"writes that trickle":            {24, largest, wire.CmdWrite, pace{1, 9001, 90 * time.Millisecond}, atOnce, nil},
+		"stalls in many directories":     {24, largest, wire.CmdWrite, stalls(largest - 1), atOnce, scatter},
+		"trickles in many directories":   {24, largest, wire.CmdWrite, pace{1, 9001, 90 * time.Millisecond}, atOnce, scatter},
 		"writes that stall under TLS":    {16, largest, wire.CmdWrite, stalls(100_000), atOnce, withTLS},
 		"unread replies to writes":       {16, largest, wire.CmdWrite, atOnce, stalls(0), nil},
 		"unread replies to reads":        {200, 300 << 10, wire.CmdRead, atOnce, stalls(0), nil},
@@ -290,7 +319,7 @@ func TestSmallRequestsThatStallDelayNobodyElse(t *testing.T) {
 }
 
 func TestClientsThatComeAndGoDelayNobodyElse(t *testing.T) {
-	inLab(t, nil, func(l *lab) {
+	inLab(t, scatter, func(l *lab) {
 		for i := range 200 {
 			c := l.open("slow")
 			c.request(write(1, largest), nil)
@@ -345,6 +374,155 @@ func TestAFailedReadInPiecesGivesNoWrongData(t *testing.T) {
 	})
 }
 
+// The client is prompt. Its READs find no memory because those of others are at a slow device.
+func TestAReadInPiecesIsSentInChunks(t *testing.T) {
+	var reads atomic.Int32
+	var badBlock atomic.Bool
+	faulty := func(_ *lab, c *nbd.Config) {
+		c.Exports = checkedReads{c.Exports, func(end uint64) error {
+			reads.Add(1)
+			time.Sleep(time.Millisecond)
+			if badBlock.Load() && end == largest {
+				return wire.EIO
+			}
+			return nil
+		}}
+	}
+	inLab(t, faulty, func(l *lab) {
+		data := noise(largest)
+		l.fill("other", data)
+		defer l.slow.Stall()()
+		for range labBudget / largest * 3 / 4 {
+			l.open("slow").request(read(1, largest), nil)
+		}
+		time.Sleep(time.Second)
+		c := l.dial(1).hello()
+		c.expect(wire.RepAck, wire.OptStructuredReply, nil)
+		c.expect(wire.RepAck, wire.OptGo, export("other"))
+		// rest takes the chunks of a READ from an offset on. It returns the last one, and where the data has ended.
+		rest := func(off int) (last chunk, end int) {
+			for !last.done {
+				if last = c.chunk(1); last.kind != wire.ChunkOffsetData {
+					break
+				}
+				if binary.BigEndian.Uint64(last.payload) != uint64(off) || !bytes.HasPrefix(data[off:], last.payload[8:]) {
+					l.t.Fatalf("wrong data at %d", off)
+				}
+				off += len(last.payload) - 8
+			}
+			return last, off
+		}
+
+		reads.Store(0)
+		c.request(read(1, largest), nil)
+		c.request(wire.Request{Command: wire.CmdFlush, Cookie: 2}, nil)
+		first := c.chunk(1)
+		if first.done {
+			l.t.Fatal("FLUSH waits for the whole READ")
+		}
+		c.errno(2)
+		if _, end := rest(len(first.payload) - 8); end != largest || reads.Load() > 6 {
+			l.t.Errorf("%d bytes have come in %d pieces", end, reads.Load())
+		}
+
+		c.request(wire.Request{Command: wire.CmdRead, Flags: wire.CmdFlagDF, Cookie: 1, Length: largest}, nil)
+		if whole := c.chunk(1); !whole.done || !bytes.Equal(whole.payload[8:], data) {
+			l.t.Error("a READ with DF does not get its data in one chunk")
+		}
+
+		badBlock.Store(true)
+		c.request(read(1, largest), nil)
+		if last, _ := rest(0); !last.done || last.kind != wire.ChunkError || wire.Errno(binary.BigEndian.Uint32(last.payload)) != wire.EIO {
+			l.t.Errorf("a bad block gives a chunk of type %d", last.kind)
+		}
+		c.alive()
+	})
+}
+
+// checkedReads calls check with the end of each read, which fails if check does.
+type checkedReads struct {
+	nbd.Exports
+	check func(end uint64) error
+}
+
+type checkedDevice struct {
+	nbd.Device
+	check func(end uint64) error
+}
+
+func (e checkedReads) Open(ctx context.Context, name string) (nbd.Device, error) {
+	d, err := e.Exports.Open(ctx, name)
+	return checkedDevice{d, e.check}, err
+}
+
+func (d checkedDevice) ReadAt(ctx context.Context, p []byte, off uint64) error {
+	if err := d.check(off + uint64(len(p))); err != nil {
+		return err
+	}
+	return d.Device.ReadAt(ctx, p, off)
+}
+
+// A slow client's replies lose their data before or after their header is sent, and again within a later chunk.
+func TestChunksSurviveTheLossOfTheirMemory(t *testing.T) {
+	inLab(t, nil, func(l *lab) {
+		data := noise(largest)
+		l.fill("slow", data)
+		for i := range 16 {
+			c := l.dial(1).hello()
+			c.expect(wire.RepAck, wire.OptStructuredReply, nil)
+			c.expect(wire.RepAck, wire.OptGo, export("slow"))
+			c.request(read(1, largest), nil)
+			l.clients.Go(func() {
+				time.Sleep(time.Duration(i%2) * time.Second)
+				var got []byte
+				for done := false; !done; {
+					header := c.recv(wire.StructuredSize + 8)
+					done = header[5]&wire.ChunkDone != 0
+					if off := binary.BigEndian.Uint64(header[wire.StructuredSize:]); off != uint64(len(got)) {
+						l.t.Errorf("a chunk at %d follows %d bytes", off, len(got))
+						return
+					}
+					time.Sleep(time.Second)
+					got = append(got, c.recv(int(binary.BigEndian.Uint32(header[16:]))-8)...)
+				}
+				if !bytes.Equal(got, data) {
+					l.t.Error("wrong data")
+				}
+			})
+		}
+		for range 40 { // requests that wait keep the budget reclaiming
+			c := l.open("slow")
+			c.request(read(1, largest), nil)
+			defer c.conn.Close()
+			time.Sleep(150 * time.Millisecond)
+		}
+		l.clients.Wait()
+	})
+}
+
+func TestOneDirectoryCannotFillTheSpool(t *testing.T) {
+	inLab(t, nil, func(l *lab) {
+		var sent atomic.Int64
+		data := make([]byte, largest/2)
+		for range 100 {
+			c := l.open("slow")
+			c.request(write(1, largest), nil)
+			defer c.conn.Close()
+			go func() {
+				for part := range slices.Chunk(data, 32<<10) {
+					n, _ := c.conn.Write(part) // not all of it is read
+					sent.Add(int64(n))
+				}
+			}()
+		}
+		time.Sleep(time.Second)
+		l.demandPrompt()
+		if got := sent.Load(); got > 40*largest { // 32 in the spool, and some in memory
+			l.t.Errorf("the server has taken %d KiB", got>>10)
+		}
+	})
+}
+
 func TestWithoutSpaceForTheSpool(t *testing.T) {
 	const total = 100 << 30 // its reserve is 1 GiB
 	for name, appends := range map[string]int{"from the start": 0, "after a while": 12} {
@@ -364,6 +542,7 @@ func TestWithoutSpaceForTheSpool(t *testing.T) {
 			inLab(t, fills, func(l *lab) {
 				data, stalled := noise(largest), l.open("slow")
 				stalled.request(write(1, largest), data[:1000])
+				synctest.Wait() // until it has memory
 				for range 12 {
 					c := l.open("slow")
 					c.request(write(1, largest), nil)
@@ -376,6 +555,10 @@ func TestWithoutSpaceForTheSpool(t *testing.T) {
 							l.t.Error("the disk has other data")
 						}
 					})
+				}
+				for range 5 {
+					l.demandPrompt()
+					time.Sleep(time.Second)
 				}
 				l.clients.Wait()
 				if name == "from the start" {

@@ -17,7 +17,10 @@ type Spool struct {
 	Free func(folder string) (free, total uint64, err error)
 }
 
-var errSpoolFull = errors.New("the disk has too little free space")
+var (
+	errSpoolFull = errors.New("the disk has too little free space")
+	errShareFull = errors.New("the directory has too much data in such files")
+)
 
 // spool is a server's [Spool].
 type spool struct {
@@ -39,6 +42,7 @@ func newSpool(c Spool, usual int) *spool {
 // spoolFile has the first bytes of a WRITE. The file is created with the first of them.
 type spoolFile struct {
 	spool *spool
+	share *share
 	file  *os.File
 	size  int
 }
@@ -47,6 +51,9 @@ type spoolFile struct {
 func (f *spoolFile) append(p []byte) error {
 	if len(p) == 0 {
 		return nil
+	}
+	if f.share.spooled.Load()+int64(len(p)) > f.share.spooledMax {
+		return errShareFull
 	}
 	s := f.spool
 	use := diskspace.Background
@@ -74,6 +81,7 @@ func (f *spoolFile) append(p []byte) error {
 	}
 	f.size += len(p)
 	s.bytes.Add(int64(len(p)))
+	f.share.spooled.Add(int64(len(p)))
 	return nil
 }
 
@@ -91,4 +99,5 @@ func (f *spoolFile) close() {
 		_ = f.file.Close() // its data is no longer needed
 	}
 	f.spool.bytes.Add(int64(-f.size))
+	f.share.spooled.Add(int64(-f.size))
 }
