@@ -42,9 +42,9 @@ type Limits struct {
 	ReadsPerConn int
 	// PayloadMax is the largest READ and WRITE, in bytes: 1 MiB to 1 GiB. Default 32 MiB.
 	PayloadMax int
-	// Patience is how long a client may take to send the data of a WRITE, or to accept a batch of replies, before it loses
+	// SlowTimeout is how long a client may take to send the data of a WRITE, or to accept a batch of replies, before it loses
 	// its part of BytesTotal to requests that wait. Those wait for about twice as long at most. Default 200 ms.
-	Patience time.Duration
+	SlowTimeout time.Duration
 	// StallTimeout is how long a MiB of a WRITE may take to arrive, if that WRITE keeps memory that others need because
 	// the spool has failed. Otherwise a client may pause for any time. Default 60 s.
 	StallTimeout time.Duration
@@ -74,7 +74,7 @@ func (l Limits) withDefaults() Limits {
 	l.BytesTotal = positiveOr(l.BytesTotal, 512<<20)
 	l.ReadsPerConn = positiveOr(l.ReadsPerConn, 32)
 	l.PayloadMax = positiveOr(l.PayloadMax, wire.PayloadDefault)
-	l.Patience = positiveOr(l.Patience, 200*time.Millisecond)
+	l.SlowTimeout = positiveOr(l.SlowTimeout, 200*time.Millisecond)
 	l.StallTimeout = positiveOr(l.StallTimeout, time.Minute)
 	l.DrainTimeout = positiveOr(l.DrainTimeout, 30*time.Second)
 	l.exemptBytes = exemptBytes
@@ -119,7 +119,7 @@ var errEvicted = errors.New("the connection was evicted for a newer one")
 
 // closingMax limits the evicted connections that have not ended yet. Most end within microseconds, but those that wait
 // for a device take longer and must not pile up. Beyond it, the origin with the most handshakes is refused, and
-// beyond twice as many everybody.
+// beyond twice as many every client.
 const closingMax = 256
 
 // errFull means that a session is refused because of the limit of sessions.

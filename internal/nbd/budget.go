@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// reclaimsPerPatience is how often the budget looks for slow clients within [Limits.Patience], while requests wait.
-const reclaimsPerPatience = 4
+// reclaimsPerTimeout is how often the budget looks for slow clients within [Limits.SlowTimeout], while requests wait.
+const reclaimsPerTimeout = 4
 
 // errDiverted means that a request must go on without memory, because slow clients may be ahead of it in the queue.
 var errDiverted = errors.New("slow clients compete for the memory")
@@ -34,9 +34,9 @@ type holder interface {
 // Whether a client accepts a reply shows only once the device has read the data, which may take long. So READs leave a
 // part of the budget to WRITEs, and do not wait for long themselves.
 type budget struct {
-	bytes    *semaphore.Weighted
-	reads    *semaphore.Weighted // of those bytes
-	patience time.Duration
+	bytes       *semaphore.Weighted
+	reads       *semaphore.Weighted // of those bytes
+	slowTimeout time.Duration
 
 	mu         sync.Mutex // guards what follows; no holder is called under it
 	holders    map[holder]struct{}
@@ -60,11 +60,11 @@ type charge struct {
 
 func newBudget(l Limits) *budget {
 	return &budget{
-		bytes:    semaphore.NewWeighted(int64(l.BytesTotal)),
-		reads:    semaphore.NewWeighted(int64(max(l.BytesTotal/4*3, memoryFor(l.PayloadMax)))),
-		patience: l.Patience,
-		holders:  map[holder]struct{}{},
-		waiters:  map[*waiter]struct{}{},
+		bytes:       semaphore.NewWeighted(int64(l.BytesTotal)),
+		reads:       semaphore.NewWeighted(int64(max(l.BytesTotal/4*3, memoryFor(l.PayloadMax)))),
+		slowTimeout: l.SlowTimeout,
+		holders:     map[holder]struct{}{},
+		waiters:     map[*waiter]struct{}{},
 	}
 }
 
@@ -103,7 +103,7 @@ func (b *budget) acquire(ctx context.Context, c charge, ready bool) error {
 	b.waiters[w] = struct{}{}
 	if !b.reclaiming {
 		b.reclaiming = true
-		time.AfterFunc(b.patience/reclaimsPerPatience, b.reclaim)
+		time.AfterFunc(b.slowTimeout/reclaimsPerTimeout, b.reclaim)
 	}
 	b.mu.Unlock()
 	defer func() {
@@ -113,7 +113,7 @@ func (b *budget) acquire(ctx context.Context, c charge, ready bool) error {
 	}()
 
 	if c.reads > 0 {
-		defer time.AfterFunc(b.patience, func() { cancel(errDiverted) }).Stop()
+		defer time.AfterFunc(b.slowTimeout, func() { cancel(errDiverted) }).Stop()
 	}
 	if part, n := b.partFor(c); part != nil && part.Acquire(ctx, n) != nil {
 		return context.Cause(ctx)
@@ -157,7 +157,7 @@ func (b *budget) reclaim() {
 	holders := slices.Collect(maps.Keys(b.holders))
 	b.mu.Unlock()
 
-	limit := time.Now().Add(-b.patience)
+	limit := time.Now().Add(-b.slowTimeout)
 	slow := slices.DeleteFunc(holders, func(h holder) bool { return !h.waitsSince(limit) })
 	if len(slow) > 0 {
 		b.divert() // first, or the memory would go to the next slow clients
@@ -165,7 +165,7 @@ func (b *budget) reclaim() {
 	for _, h := range slow {
 		h.yield()
 	}
-	time.AfterFunc(b.patience/reclaimsPerPatience, b.reclaim)
+	time.AfterFunc(b.slowTimeout/reclaimsPerTimeout, b.reclaim)
 }
 
 // divert ends the wait of all requests that are not ready.

@@ -13,7 +13,7 @@ import (
 
 // tight are limits under which two requests of 32 MiB use up the budget.
 func tight() nbd.Limits {
-	return nbd.Limits{PayloadMax: 32 << 20, BytesPerConn: 32 << 20, BytesTotal: 64 << 20, DrainTimeout: time.Hour, Patience: time.Hour}
+	return nbd.Limits{PayloadMax: 32 << 20, BytesPerConn: 32 << 20, BytesTotal: 64 << 20, DrainTimeout: time.Hour, SlowTimeout: time.Hour}
 }
 
 func largeDisk() *nbdtest.Disk {

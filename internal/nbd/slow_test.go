@@ -213,7 +213,7 @@ func (e *scattered) Open(ctx context.Context, name string) (nbd.Device, error) {
 func scatter(_ *lab, c *nbd.Config) { c.Exports = &scattered{Exports: c.Exports} }
 
 // Every slow client finishes in the end, and must get what it would have got alone.
-func TestSlowClientsDelayNobodyElse(t *testing.T) {
+func TestSlowClientsDelayNoOther(t *testing.T) {
 	data := noise(largest)
 	atOnce := pace{first: 2 * largest}
 	stalls := func(after int) pace { return pace{after, 2 * largest, forever} }
@@ -295,7 +295,7 @@ func (l *lab) demandWholeBudget() {
 }
 
 // The server cannot know yet whether these clients will accept their replies.
-func TestReadsAtASlowDeviceDelayNobodyElse(t *testing.T) {
+func TestReadsAtASlowDeviceDelayNoOther(t *testing.T) {
 	inLab(t, nil, func(l *lab) {
 		time.AfterFunc(time.Minute, l.slow.Stall())
 		for range 24 {
@@ -307,7 +307,7 @@ func TestReadsAtASlowDeviceDelayNobodyElse(t *testing.T) {
 }
 
 // Once unread replies have used up a connection's allowance, its small requests count towards the budget.
-func TestSmallRequestsThatStallDelayNobodyElse(t *testing.T) {
+func TestSmallRequestsThatStallDelayNoOther(t *testing.T) {
 	inLab(t, nil, func(l *lab) {
 		for range 300 {
 			c := l.open("slow")
@@ -318,7 +318,7 @@ func TestSmallRequestsThatStallDelayNobodyElse(t *testing.T) {
 	})
 }
 
-func TestClientsThatComeAndGoDelayNobodyElse(t *testing.T) {
+func TestClientsThatComeAndGoDelayNoOther(t *testing.T) {
 	inLab(t, scatter, func(l *lab) {
 		for i := range 200 {
 			c := l.open("slow")
