@@ -34,11 +34,19 @@ func TestNodeGatewayAndPeerStayOutOfAnotherSite(t *testing.T) {
 	g := harness.StartGateway(t, []string{east.URL()})
 	harness.HangUp(g.Dial("vms/a/disk"))
 
+	harness.OwnContexts(t)
+	if r := harness.RunCommand(t, nil, "context", "add", "east", "--nats-url", east.URL()); r.Code != 0 {
+		t.Fatal(r)
+	}
+
 	east.Terminate()
 	other := harness.NewSite(t, "other")
 	other.NATS = east.NATS
 	other.Start()
 	other.CreateImage("vms/a/disk", "1MiB")
+	if r := harness.RunCommand(t, nil, "--context", "east", "pool", "create", "oops"); r.Code == 0 || !harness.Contains(r.Stderr, "another site") {
+		t.Error(r)
+	}
 	awaitLogged(t, nodeLog, "stays down until its own site is back")
 	awaitLogged(t, g.Log, "another site has taken a site's address")
 	harness.Await(t, harness.WaitTimeout, "the replica names the other site", func() error {

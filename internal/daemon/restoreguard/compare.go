@@ -71,7 +71,7 @@ func newChange(g api.Principal, change string) api.AccessChange {
 	case g.Kind == api.KindInvited:
 		do = hints.Command("access", "revoke", g.Name)
 	case g.Kind == api.KindToken:
-		do = "let it expire before you accept"
+		do = "nothing: a site with keys keeps it out until it expires"
 	case change == api.AccessAdded:
 		do = hints.Command("mirror", "peer", "remove", g.Pool, g.ID)
 	case change == api.AccessRekeyed:

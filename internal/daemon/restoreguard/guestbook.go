@@ -14,6 +14,8 @@ import (
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/base/privatefile"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
@@ -123,8 +125,9 @@ func (b *guestbook) adopt(theirs api.KeptOut, own map[string]string) {
 // accept takes the admitted users as the right ones. That leaves out a replaced key of an own user, which a restart
 // replaces again. The site's key for its peers gives no access here, and may have been put back on purpose.
 func (b *guestbook) accept(admitted []api.Principal) {
-	b.Accepted = append(b.Accepted, b.KeptOut...)
-	b.KeptOut = nil
+	isToken := func(p api.Principal) bool { return p.Kind == api.KindToken }
+	b.Accepted = append(b.Accepted, slices.DeleteFunc(slices.Clone(b.KeptOut), isToken)...)
+	b.KeptOut = without(b.KeptOut, b.Accepted) // no command removes a token, and a new one is easily made
 	b.Missing = nil
 	b.Renewed = nil
 	b.Restored = false
@@ -134,6 +137,16 @@ func (b *guestbook) accept(admitted []api.Principal) {
 		return has(admitted, api.Principal{Kind: api.KindOwnUser, Name: SiteKey, Key: key})
 	})
 	b.record(admitted, false)
+}
+
+// notePairing admits a peer that is kept out, if it has paired again with a token that is valid.
+func (b *guestbook) notePairing(peer events.PeerAdded) {
+	isItsToken := func(p api.Principal) bool {
+		return p.Kind == api.KindToken && p.Pool == peer.Pool && p.Name == peer.Token
+	}
+	if slices.ContainsFunc(b.Guests, isItsToken) {
+		b.KeptOut = without(b.KeptOut, []api.Principal{grants.PrincipalOf(peer)})
+	}
 }
 
 // replacedAmong returns the own users whose keys were replaced before. own has their keys by name.
@@ -148,6 +161,9 @@ func (b guestbook) replacedAmong(own map[string]string) (found []api.Principal) 
 
 // changes returns what a restore has done to the site's users. own has the keys of the site's own users.
 func (b guestbook) changes(own map[string]string) []api.AccessChange {
+	if !b.Restored {
+		b.KeptOut = nil // only tokens, which need no attention
+	}
 	all := Compare(b.Missing, b.KeptOut)
 	for i, c := range all {
 		all[i].KeptOut = c.Change != api.AccessMissing
@@ -198,10 +214,13 @@ func (b guestbook) differsFrom(ctx context.Context, log *bus.Bus, end events.Str
 }
 
 // Replaced returns the public keys that a guestbook knows as former keys of the site's own users. The paths are those of
-// [Config].
-func Replaced(file, fallback string) []string {
-	b, _ := loadNewest(file, fallback) // New reports damage
-	return b.Replaced
+// [Config]. It fails if the guestbook exists and is closed to this user, because a new one would forget its revocations.
+func Replaced(file, fallback string) ([]string, error) {
+	b, err := loadNewest(file, fallback) // New reports damage
+	if _, statErr := os.Stat(file); statErr == nil && errors.Is(err, fs.ErrPermission) {
+		return nil, fault.New(fault.Denied, "the guestbook cannot be read, so revoked keys could come back: give it to this process's user: %w", err)
+	}
+	return b.Replaced, nil
 }
 
 // SiteOf returns the UUID of the site that a guestbook belongs to, or "" if it does not tell.

@@ -298,6 +298,9 @@ func (g *Guard) apply(m bus.Message) {
 	g.chain = g.chain.Extend(m.Data)
 	if fact, err := events.Unmarshal(m.Data); err == nil { // the services report malformed messages
 		g.users.Evolve(fact)
+		if peer, ok := fact.(*events.PeerAdded); ok && g.current {
+			g.book.notePairing(*peer)
+		}
 	}
 	if m.Sequence == g.book.Read && g.book.Chain != hex.EncodeToString(g.chain[:]) {
 		g.wentBack = true

@@ -5,8 +5,10 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -138,6 +140,33 @@ func TestUsedTokenIsKeptOut(t *testing.T) {
 	g.then(t, &events.PeerAdded{Pool: "vms", Peer: "a", Token: "t"})
 	g, _ = start(t, file, backup, "O1")
 	demandKeptOut(t, "after the restore", g, "t")
+	g.accept()
+	demandKeptOut(t, "after the acceptance", g, "t")
+	if r := g.report(); r.Restored || len(r.Changes) > 0 {
+		t.Errorf("%+v", r)
+	}
+}
+
+func TestKeptOutPeerPairsWithAnotherToken(t *testing.T) {
+	g, _, _ := restoredGuard(t)
+	demandKeptOut(t, "after a hello", g.then(t, added("a")), "a")
+	again := added("a").(*events.PeerAdded)
+	again.Token = "t"
+	token := &events.TokenCreated{Pool: "vms", Token: "t", Key: "KT", Expires: events.InstantOf(time.Now().Add(time.Hour))}
+	demandKeptOut(t, "after a pairing", g.then(t, token, again))
+}
+
+func TestClosedGuestbookIsNotReplaced(t *testing.T) {
+	_, file, _ := restoredGuard(t)
+	if err := errors.Join(os.Chmod(file, 0), os.Chmod(filepath.Dir(file), 0o755), os.Chmod(filepath.Dir(filepath.Dir(file)), 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	runtime.LockOSThread()      // the thread ends with the test
+	_ = syscall.Setfsuid(65534) // root would read the file
+	defer func() { _ = syscall.Setfsuid(os.Geteuid()) }()
+	if _, err := Replaced(file, file+".inside"); !errors.Is(err, os.ErrPermission) {
+		t.Error(err)
+	}
 }
 
 func TestGuestbooksTellEachOther(t *testing.T) {

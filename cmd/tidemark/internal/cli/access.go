@@ -180,9 +180,9 @@ func newAccessCompare(c *cli) *cobra.Command {
 after it was taken, and so may 'tidemark mend'. The site's guestbook notices that, and
 keeps them out. This command lists them, and says how to remove them again.
 
---accept admits all that are still listed, and ends the alarm. It needs the built-in
-operator's key, or with an external NATS server that of an operator in its list of
-users. An invited key cannot accept.`,
+--accept admits the peers and keys that are still listed, and ends the alarm. A token
+stays out. It needs the built-in operator's key, or with an external NATS server that of
+an operator in its list of users. An invited key cannot accept.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
 			b, err := s.Connect()
 			if err != nil {
@@ -194,8 +194,8 @@ users. An invited key cannot accept.`,
 			}
 			all, err := request.Call(ctx, b.Conn(), api.Nothing{})
 			if accept && fault.CodeOf(err) == fault.Denied {
-				return fault.New(fault.Denied, "only the site's built-in operator may accept: run this at the site's host with --creds DATA/operator.nk, "+
-					"or with an external NATS server give the key of an operator in its list of users")
+				return fault.New(fault.Denied, "%w; only the site's built-in operator may accept: run this at the site's host with --creds DATA/operator.nk, "+
+					"or with an external NATS server give the key of an operator in its list of users", err)
 			}
 			if err != nil {
 				return err
@@ -206,7 +206,7 @@ users. An invited key cannot accept.`,
 			return c.Show(term.List(all), func(t *term.Table) { accessRows(t, all) })
 		}),
 	}
-	cmd.Flags().BoolVar(&accept, "accept", false, "admit the peers, tokens and keys that are kept out, and end the alarm")
+	cmd.Flags().BoolVar(&accept, "accept", false, "admit the peers and keys that are kept out, and end the alarm")
 	return cmd
 }
 

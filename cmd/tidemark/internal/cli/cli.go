@@ -40,6 +40,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/natsd/jsfile"
 	"tidemark/services/policy"
 )
@@ -325,6 +326,9 @@ func takes(least, most int) cobra.PositionalArgs {
 func (c *cli) clientConfig() admin.Config {
 	to, err := c.target()
 	cfg := c.configOf(to)
+	if keyless := to.Creds == "" && to.SSH == ""; keyless && to.SiteUUID != "" { // another site would refuse a key
+		cfg.Pin = bus.PinTo(to.SiteUUID)
+	}
 	cfg.OnlyAt = c.site.onlyAt
 	cfg.Err = err
 	cfg.Unselected = c.unselected()

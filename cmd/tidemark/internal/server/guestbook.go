@@ -54,7 +54,9 @@ func (c *credentials) dropReplacedKeys(cfg *Config) error {
 	if err != nil {
 		return err
 	}
-	c.replaced = restoreguard.Replaced(book, cfg.fallbackGuestbook())
+	if c.replaced, err = restoreguard.Replaced(book, cfg.fallbackGuestbook()); err != nil {
+		return err
+	}
 	for _, name := range ownUsers() {
 		file := filepath.Join(cfg.data, name+keyExtension)
 		key, err := keys.Load(file)
