@@ -24,10 +24,11 @@ type insideKey struct{}
 func HandleBoth[Body, Reply any](
 	r api.HostRequest[Body, Reply], id events.DirectoryID, f func(context.Context, Body) (Reply, error),
 ) []rpc.Handler {
-	inside := func(ctx context.Context, body Body) (Reply, error) {
+	inside := r.Handle(api.Inside(id), func(ctx context.Context, body Body) (Reply, error) {
 		return f(context.WithValue(ctx, insideKey{}, true), body)
-	}
-	return []rpc.Handler{r.Handle(id, f), r.Handle(api.Inside(id), inside)}
+	})
+	inside.Wildcard = api.HostSubject(api.Inside(id), api.Pattern(">")) // each subscription costs every idle directory
+	return []rpc.Handler{r.Handle(id, f), inside}
 }
 
 // CheckSender returns an error if the request that is being handled states a peer's site, and lacks that peer's pass.

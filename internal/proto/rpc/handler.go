@@ -20,10 +20,12 @@ import (
 // Handler answers one kind of request.
 type Handler struct {
 	Subject string
-	each    bool // see [OnEach]
-	long    bool // see [OnLong]
-	series  bool // see [OnSeries]
-	handle  func(context.Context, *response) (reply any, err error)
+	// Wildcard, if it is set, is what a [Mux] subscribes to in place of Subject, for a few handlers that are served together.
+	Wildcard string
+	each     bool // see [OnEach]
+	long     bool // see [OnLong]
+	series   bool // see [OnSeries]
+	handle   func(context.Context, *response) (reply any, err error)
 }
 
 // On returns a handler that calls f. Errors are answered with their code.

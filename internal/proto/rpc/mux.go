@@ -90,6 +90,10 @@ const wildcardMin = 12
 func subjectsFor(handlers []Handler) (subjects []string) {
 	matching := map[string][]string{}
 	for _, h := range handlers {
+		if h.Wildcard != "" {
+			subjects = append(subjects, h.Wildcard)
+			continue
+		}
 		tokens := strings.Split(h.Subject, ".")
 		common := tokens[:max(len(tokens)-2, 0)]
 		wildcard := strings.Join(append(common, "*", "*"), ".")
@@ -102,7 +106,7 @@ func subjectsFor(handlers []Handler) (subjects []string) {
 		subjects = append(subjects, matched...)
 	}
 	slices.Sort(subjects)
-	return subjects
+	return slices.Compact(subjects)
 }
 
 // remove unregisters routes, so that each subject goes back to its earlier handler, if it has one. It ignores routes
