@@ -27,7 +27,9 @@ func TestWhichConnectionsAreRefused(t *testing.T) {
 		return sockpeer.Connection{Local: netip.MustParseAddrPort(local), Remote: netip.MustParseAddrPort("192.0.2.9:5000")}
 	}
 	site := running{name: "site", user: own, listeners: []Listener{
-		{Protocol: "NBD", Address: "127.0.0.1:1"}, {Protocol: "NATS", Address: "localhost:2"}, {Protocol: "NBD", Address: ":3"},
+		{Protocol: "NBD", Address: "127.0.0.1:1"},
+		{Protocol: "NATS", Address: "localhost:2"},
+		{Protocol: "NBD", Address: ":3"},
 		{Protocol: "NBD", Address: "0.0.0.0:4", Users: localusers.Rule{All: true}},
 	}}
 	gateway := running{name: "gateway", user: own, listeners: []Listener{{Protocol: "NBD", Address: "[::1]:5"}}}
