@@ -48,7 +48,7 @@ func (c *Client) Invite(ctx context.Context, role, name string, deliver func(Inv
 	if err != nil {
 		return err
 	}
-	reply, err := api.AccessInvite.Call(ctx, c.invitedKeys(ctx), api.InviteRequest{Role: role, Name: name, Key: key.Public()})
+	reply, err := api.AccessInvite.Call(ctx, c, api.InviteRequest{Role: role, Name: name, Key: key.Public()})
 	if err != nil {
 		return err
 	}
@@ -70,18 +70,6 @@ func (c *Client) Invite(ctx context.Context, role, name string, deliver func(Inv
 		return fmt.Errorf("%w; remove the unused key with `tidemark access revoke %s`", err, reply.Name)
 	}
 	return fmt.Errorf("%w; the key %s was revoked", err, reply.Name)
-}
-
-// invitedKeys returns the target for requests about the keys that `access invite` creates. That target is the policy
-// service, with a clear error if the service is too old to have such keys.
-func (c *Client) invitedKeys(ctx context.Context) api.Target {
-	return api.Probe(c, func() error {
-		site, err := api.SiteInfo.Call(ctx, c, api.Nothing{})
-		if err != nil {
-			return err
-		}
-		return fault.New(fault.VersionMismatch, "site %s runs a version that has no invited keys: upgrade all its nodes first", site.Name)
-	})
 }
 
 // invitation builds the token with which an invited client connects: the site's addresses, its certificate authority
@@ -298,7 +286,7 @@ func (c *Client) Revoke(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	was, err := api.AccessRevoke.Call(ctx, c.invitedKeys(ctx), api.RevokeRequest{Name: name, Sender: b.Conn().Opts.Nkey})
+	was, err := api.AccessRevoke.Call(ctx, c, api.RevokeRequest{Name: name, Sender: b.Conn().Opts.Nkey})
 	if err != nil {
 		return err
 	}
@@ -314,7 +302,7 @@ func (c *Client) Revoke(ctx context.Context, name string) error {
 
 // AccessKeys returns the invited keys, and then the built-in keys of the embedded NATS servers, each sorted by name.
 func (c *Client) AccessKeys(ctx context.Context) ([]api.AccessKey, error) {
-	invited, err := api.AccessList.Call(ctx, c.invitedKeys(ctx), api.Nothing{})
+	invited, err := api.AccessList.Call(ctx, c, api.Nothing{})
 	if err != nil {
 		return nil, err
 	}

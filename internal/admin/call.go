@@ -22,29 +22,13 @@ func (c *Client) Send(ctx context.Context, call api.Call) error {
 	if call.Request.OfHost {
 		return fault.New(fault.Internal, "%s is a request to a host, but its target names no directory", call.Request)
 	}
-	return probeNew(c.seat(events.SeatID{}, c.policyError), "the policy service").Send(ctx, call)
+	return c.seat(events.SeatID{}, c.policyError).Send(ctx, call)
 }
 
 // Notifier returns the target for the notifier service.
 func (c *Client) Notifier() api.Target {
 	return c.seat(events.SeatID{}, func(ctx context.Context, request api.Declaration, err error) error {
 		return c.serviceError(ctx, "notifier", request, err)
-	})
-}
-
-// probeNew wraps a target so that a request fails with a clear error if the service runs a release that is too old to
-// serve it. service names the service in that error. Requests that release 0.3.0 already had are passed on unchanged,
-// because their commands have their own fallbacks and exit codes.
-func probeNew(to api.Target, service string) api.Target {
-	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
-		if call.Request.Since <= api.V03 {
-			return to.Send(ctx, call)
-		}
-		notServed := func() error {
-			err := fault.New(fault.Busy, "%s runs a release that does not serve %s: upgrade its node", service, call.Request)
-			return err.Because(fault.NotServed)
-		}
-		return api.Probe(to, notServed).Send(ctx, call)
 	})
 }
 
@@ -112,7 +96,7 @@ func (c *Client) HostOnce(d api.Directory) api.Target {
 	explain := func(ctx context.Context, request api.Declaration, err error) error {
 		return c.hostError(ctx, d, request, err)
 	}
-	return probeNew(c.seat(events.SeatID{Directory: d.ID}, explain), "the host of directory "+d.Name)
+	return c.seat(events.SeatID{Directory: d.ID}, explain)
 }
 
 // Answer is the reply of one directory's host.

@@ -69,29 +69,3 @@ func TestCommandWithALargeReplyRunsOnce(t *testing.T) {
 		t.Errorf("%d runs: %v", runs.Load(), err)
 	}
 }
-
-func TestNewRequestNamesAnEarlierRelease(t *testing.T) {
-	t.Parallel()
-	at := sitetest.Start(t, "east")
-	c := &Client{bus: at.Bus}
-	for served, to := range map[api.Spec]api.Target{api.SiteInfo.Spec: c, api.ImageList.Spec: c.Host(api.Directory{ID: "d"})} {
-		send := func(since api.Release) error {
-			return api.Retyped[any, any](api.Spec{Name: "new.thing", OfHost: served.OfHost, Since: since}).Do(t.Context(), to, api.Nothing{})
-		}
-		if err := send(api.V04); !rpc.IsNoResponder(err) {
-			t.Errorf("without %s: %v", served, err)
-		}
-		serve(t, at, served, func(context.Context) any {
-			if served.OfHost {
-				return []api.Image{}
-			}
-			return api.Site{}
-		})
-		if err := send(api.V04); fault.CodeOf(err) != fault.Busy || !strings.Contains(err.Error(), "does not serve new.thing: upgrade") {
-			t.Errorf("with %s: %v", served, err)
-		}
-		if err := send(api.V03); !rpc.IsNoResponder(err) {
-			t.Errorf("a request whose command has a fallback: %v", err)
-		}
-	}
-}

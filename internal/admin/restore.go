@@ -235,10 +235,7 @@ func (r *Restore) start(ctx context.Context, d *DirectoryRestore, o RestoreOptio
 		return err
 	}
 
-	tooOld := func() error {
-		return fault.New(fault.Busy, "it is hosted by a release without --at: upgrade node %s", directory.Node)
-	}
-	host := r.site.Retry().To(api.Probe(r.site.HostOnce(directory), tooOld))
+	host := r.site.Host(directory)
 	request := api.BackupResumeRequest{Repo: o.Repo, ID: d.Backup.ID, Bandwidth: o.Bandwidth, DryRun: o.DryRun}
 	// Without a time (Until is 0), the latest backup is wanted. The very directory that this backup was made from, which
 	// History identifies, then counts as restored. It does not count as restored to an earlier time.

@@ -43,7 +43,6 @@ const (
 	HasSnapshots    Reason = "has_snapshots"    // an image cannot be removed for them
 	UnreadableToken Reason = "unreadable_token" // a peer's token is cut off, or of a later release
 	TooLarge        Reason = "too_large"        // the answer exceeds one message
-	NotServed       Reason = "not_served"       // the service runs a release that lacks the request
 )
 
 // Error is a failure with a code. Its message is one line for the user: what failed and why, and the remedy if one is

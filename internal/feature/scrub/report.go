@@ -9,7 +9,7 @@ import (
 )
 
 // SendOrder goes from the owner to a standby's seat. It tells the standby of the scrubs, and asks for its progress.
-var SendOrder = api.OfHost[Order, Report]("verify.scrub", rpc.Plain, api.V03)
+var SendOrder = api.OfHost[Order, Report]("verify.scrub", rpc.Plain)
 
 // Order is the leader's request to another copy.
 type Order struct {

@@ -25,13 +25,13 @@ const (
 // Requests from one copy to another. Any copy, also a standby, serves the first three.
 var (
 	// VerifyBlocks asks for the states, checksums or data of blocks.
-	VerifyBlocks = api.OfHost[request, reply]("verify.blocks", rpc.Plain, api.V03)
+	VerifyBlocks = api.OfHost[request, reply]("verify.blocks", rpc.Plain)
 	// VerifyVotes is VerifyBlocks from a scrub that counts a copy and its source once.
-	VerifyVotes = api.OfHost[request, reply]("verify.votes", rpc.Plain, api.V04)
+	VerifyVotes = api.OfHost[request, reply]("verify.votes", rpc.Plain)
 	// VerifyFind asks for blocks by their checksums, on behalf of a clone.
-	VerifyFind = api.OfHost[findRequest, findReply]("verify.find", rpc.Plain, api.V04)
+	VerifyFind = api.OfHost[findRequest, findReply]("verify.find", rpc.Plain)
 	// VerifyObject asks for the digests of an object's blocks.
-	VerifyObject = api.OfHost[api.VerifyDigestRequest, store.ObjectDigest]("verify.object", rpc.Plain, api.V01)
+	VerifyObject = api.OfHost[api.VerifyDigestRequest, store.ObjectDigest]("verify.object", rpc.Plain)
 )
 
 // request is the body of [VerifyBlocks] and [VerifyVotes].

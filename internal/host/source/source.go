@@ -44,10 +44,10 @@ const (
 )
 
 // SyncBegin registers a follower at its source.
-var SyncBegin = api.OfHost[api.SyncBeginRequest, SyncBeginReply](string(api.SyncBeginName), rpc.Plain, api.V01)
+var SyncBegin = api.OfHost[api.SyncBeginRequest, SyncBeginReply](string(api.SyncBeginName), rpc.Plain)
 
 // SyncJournal reads the source's journal for a follower, which may not ask JetStream. A feed is for following it.
-var SyncJournal = api.OfHost[SyncJournalRequest, bus.Excerpt]("sync.journal", rpc.Plain, api.V07)
+var SyncJournal = api.OfHost[SyncJournalRequest, bus.Excerpt]("sync.journal", rpc.Plain)
 
 // SyncJournalRequest has the arguments of [bus.Log.Excerpt].
 type SyncJournalRequest struct {

@@ -31,8 +31,8 @@ const (
 
 // Requests with which a follower compares its copy with its source's, and repairs the source.
 var (
-	VerifyObjects = api.OfHost[VerifyDigestsRequest, VerifyDigestsReply]("verify.objects", rpc.Plain, api.V01)
-	VerifyRepair  = api.OfHost[VerifyRepairRequest, api.Nothing]("verify.repair", rpc.Plain, api.V03)
+	VerifyObjects = api.OfHost[VerifyDigestsRequest, VerifyDigestsReply]("verify.objects", rpc.Plain)
+	VerifyRepair  = api.OfHost[VerifyRepairRequest, api.Nothing]("verify.repair", rpc.Plain)
 )
 
 // VerifyDigestsRequest asks for the digests of the objects of several views: by index, and for each index in the order

@@ -7,14 +7,14 @@ import (
 
 // Requests about invited keys, served by the policy service.
 var (
-	AccessInvite = ofSite[InviteRequest, InviteReply]("site.invite", rpc.Taken, V03)
-	AccessList   = ofSite[Nothing, []AccessKey]("site.keys", rpc.Query, V03, Repeatable)
-	AccessRevoke = ofSite[RevokeRequest, AccessKey]("site.revoke", rpc.Taken, V03)
+	AccessInvite = ofSite[InviteRequest, InviteReply]("site.invite", rpc.Taken)
+	AccessList   = ofSite[Nothing, []AccessKey]("site.keys", rpc.Query, Repeatable)
+	AccessRevoke = ofSite[RevokeRequest, AccessKey]("site.revoke", rpc.Taken)
 )
 
 // AccessAdmitted asks which keys a NATS server admits. Each process that embeds one and requires keys answers, and so
 // does the gate of each external one.
-var AccessAdmitted = ofEach[AdmittedRequest, Admitted]("site.admitted", V03, Repeatable)
+var AccessAdmitted = ofEach[AdmittedRequest, Admitted]("site.admitted", Repeatable)
 
 // KindInvited is the kind of a [Principal] that was invited.
 const KindInvited = "invited"

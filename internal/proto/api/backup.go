@@ -8,21 +8,21 @@ import (
 
 // Requests that start a job at the host of a directory. The job may have failed by the time of the reply.
 var (
-	BackupCreate  = OfHost[BackupRequest, Job]("backup.create", rpc.Plain, V03)
-	BackupRestore = OfHost[BackupRestoreRequest, Job]("backup.restore", rpc.Plain, V03)
+	BackupCreate  = OfHost[BackupRequest, Job]("backup.create", rpc.Plain)
+	BackupRestore = OfHost[BackupRestoreRequest, Job]("backup.restore", rpc.Plain)
 )
 
 // Requests about a backup repository, served by any node that has it. [Request.At] takes its name.
 var (
-	RepoInit     = ofSite[RepoInitRequest, Repo]("backup.*.init", rpc.Long, V03)
-	RepoPassword = ofSite[Nothing, Nothing]("backup.*.password", rpc.Long, V03)
-	RepoList     = ofSite[BackupListRequest, []Backup]("backup.*.list", rpc.Long, V03, Repeatable|Monitor) // oldest first
-	RepoVerify   = ofSite[BackupVerifyRequest, BackupsVerified]("backup.*.verify", rpc.Long, V03)
-	RepoRemove   = ofSite[BackupRemoveRequest, BackupsRemoved]("backup.*.remove", rpc.Long, V03)
+	RepoInit     = ofSite[RepoInitRequest, Repo]("backup.*.init", rpc.Long)
+	RepoPassword = ofSite[Nothing, Nothing]("backup.*.password", rpc.Long)
+	RepoList     = ofSite[BackupListRequest, []Backup]("backup.*.list", rpc.Long, Repeatable|Monitor) // oldest first
+	RepoVerify   = ofSite[BackupVerifyRequest, BackupsVerified]("backup.*.verify", rpc.Long)
+	RepoRemove   = ofSite[BackupRemoveRequest, BackupsRemoved]("backup.*.remove", rpc.Long)
 )
 
 // RepoReload makes each service that hosts directories look for new repositories in its node's files.
-var RepoReload = ofEach[Nothing, ReposLoaded]("backup.reload", V04, Repeatable)
+var RepoReload = ofEach[Nothing, ReposLoaded]("backup.reload", Repeatable)
 
 // ReposLoaded is the repositories that a node has after [RepoReload].
 type ReposLoaded struct {

@@ -8,9 +8,9 @@ import (
 // The requests that restore many directories.
 var (
 	// RepoChoose finds the backup to restore for each directory of a scope. [Request.At] takes the repository's name.
-	RepoChoose = ofSite[BackupChooseRequest, BackupsChosen]("backup.*.choose", rpc.Long, V04, Repeatable)
+	RepoChoose = ofSite[BackupChooseRequest, BackupsChosen]("backup.*.choose", rpc.Long, Repeatable)
 	// BackupResume starts what is left to do of a restore, or returns the job that does it already.
-	BackupResume = OfHost[BackupResumeRequest, BackupResumed]("backup.resume", rpc.Plain, V04, Repeatable)
+	BackupResume = OfHost[BackupResumeRequest, BackupResumed]("backup.resume", rpc.Plain, Repeatable)
 )
 
 // BackupChooseRequest selects directories, and a moment.

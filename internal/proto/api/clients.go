@@ -20,13 +20,13 @@ const (
 
 // Requests about the clients of a directory, served by its owner at a primary.
 var (
-	ClientAttach     = OfHost[AttachRequest, AttachReply]("client.attach", rpc.Taken, V02, Repeatable|Gateway)
-	ClientList       = OfHost[Nothing, []KnownClient]("client.list", rpc.Plain, V02, Repeatable|PrimaryOnly|Monitor|Driver)
-	ClientEvict      = OfHost[ClientRequest, []KnownClient]("client.evict", rpc.Taken, V02, Repeatable|PrimaryOnly|Driver) // the affected clients
-	ClientClear      = OfHost[ClientRequest, []KnownClient]("client.clear", rpc.Taken, V02, Repeatable|PrimaryOnly)        // the same
-	ClientSet        = OfHost[ClientSetRequest, ClientSettings]("client.set", rpc.Plain, V02, PrimaryOnly)
-	ClientHandOver   = OfHost[ImageRequest, HandOver]("client.handover", rpc.Plain, V03, PrimaryOnly|Driver)
-	ClientClearImage = OfHost[ImageRequest, Nothing]("client.clearimage", rpc.Plain, V03, PrimaryOnly)
+	ClientAttach     = OfHost[AttachRequest, AttachReply]("client.attach", rpc.Taken, Repeatable|Gateway)
+	ClientList       = OfHost[Nothing, []KnownClient]("client.list", rpc.Plain, Repeatable|PrimaryOnly|Monitor|Driver)
+	ClientEvict      = OfHost[ClientRequest, []KnownClient]("client.evict", rpc.Taken, Repeatable|PrimaryOnly|Driver) // the affected clients
+	ClientClear      = OfHost[ClientRequest, []KnownClient]("client.clear", rpc.Taken, Repeatable|PrimaryOnly)        // the same
+	ClientSet        = OfHost[ClientSetRequest, ClientSettings]("client.set", rpc.Plain, PrimaryOnly)
+	ClientHandOver   = OfHost[ImageRequest, HandOver]("client.handover", rpc.Plain, PrimaryOnly|Driver)
+	ClientClearImage = OfHost[ImageRequest, Nothing]("client.clearimage", rpc.Plain, PrimaryOnly)
 )
 
 // ClientConn and one more token form the subject of the owner's end of a connection.

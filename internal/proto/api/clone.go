@@ -7,7 +7,7 @@ import (
 
 // CloneImage makes an independent image from a snapshot, in any directory of the site. The policy service serves it.
 // The reply does not wait for a copy: see [ClonedImage].
-var CloneImage = ofSite[CloneImageRequest, ClonedImage]("directory.clone-image", rpc.Taken, V03, Driver)
+var CloneImage = ofSite[CloneImageRequest, ClonedImage]("directory.clone-image", rpc.Taken, Driver)
 
 // CloneMetadataBytesMax bounds the keys and values of [CloneImageRequest].Metadata together. They are stored in a fact.
 const CloneMetadataBytesMax = 4 << 10
@@ -46,7 +46,7 @@ type ClonedImage struct {
 }
 
 // ImageCopy is the part of [CloneImage] that the host of an existing directory serves. Policy sends it.
-var ImageCopy = OfHost[ImageCopyRequest, ClonedImage]("image.copy", rpc.Plain, V03, PrimaryOnly) // without the directory
+var ImageCopy = OfHost[ImageCopyRequest, ClonedImage]("image.copy", rpc.Plain, PrimaryOnly) // without the directory
 
 // ImageCopyRequest asks for the result of an earlier request with these metadata. If there is none and From is set, it
 // starts a job that copies.

@@ -10,9 +10,9 @@ import (
 
 // Requests about the copies of a directory at the site's nodes, served by the policy service.
 var (
-	ClusterSet = ofSite[ClusterSettings, ClusterSetReply]("directory.cluster-set", rpc.Taken, V02, Driver)
+	ClusterSet = ofSite[ClusterSettings, ClusterSetReply]("directory.cluster-set", rpc.Taken, Driver)
 	// ClusterStatus queries every host for its position. It is served even while the site's streams have no quorum.
-	ClusterStatus = ofSite[events.DirectoryName, Cluster]("directory.cluster-status", rpc.Query, V02, Repeatable|Monitor)
+	ClusterStatus = ofSite[events.DirectoryName, Cluster]("directory.cluster-status", rpc.Query, Repeatable|Monitor)
 )
 
 // SafeMasters is the least number of masters that survives the loss of a node, and the default in a cluster.
@@ -122,7 +122,7 @@ const (
 
 // NodeRetire makes policy move everything off a node that leaves the site permanently. It is answered at once, and the
 // caller repeats it until nothing is left.
-var NodeRetire = ofSite[Retirement, Retiring]("site.retire", rpc.Taken, V02)
+var NodeRetire = ofSite[Retirement, Retiring]("site.retire", rpc.Taken)
 
 // Retirement names a node that leaves.
 type Retirement struct {
@@ -143,9 +143,9 @@ type Retiring struct {
 
 // Requests served by each process that embeds a server of the site's cluster.
 var (
-	ServerList = ofSite[ServerListRequest, Servers]("server.list", rpc.Plain, V02, Repeatable|Monitor)
+	ServerList = ofSite[ServerListRequest, Servers]("server.list", rpc.Plain, Repeatable|Monitor)
 	// ServerRemove takes one step. The caller repeats it until the removal is done.
-	ServerRemove = ofSite[ServerRemoval, Removing]("server.remove", rpc.Taken, V02)
+	ServerRemove = ofSite[ServerRemoval, Removing]("server.remove", rpc.Taken)
 )
 
 // Servers describes the NATS servers of a site's nodes.

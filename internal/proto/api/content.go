@@ -14,15 +14,15 @@ import (
 // Requests that read an image or a snapshot, served by the host of its directory. The host keeps no state for them, so
 // a caller may repeat each one at the next host, and leaves nothing if it dies.
 var (
-	ContentInfo = OfHost[ContentName, Content]("content.info", rpc.Plain, V03, Repeatable|Driver)
-	ContentMap  = OfHost[ContentRequest, DataMap]("content.map", rpc.Plain, V03, Repeatable|Driver)
+	ContentInfo = OfHost[ContentName, Content]("content.info", rpc.Plain, Repeatable|Driver)
+	ContentMap  = OfHost[ContentRequest, DataMap]("content.map", rpc.Plain, Repeatable|Driver)
 	// ContentRead is answered with a series of one message, the data.
-	ContentRead = series[ContentRequest]("content.read", V03, Repeatable|Driver)
+	ContentRead = series[ContentRequest]("content.read", Repeatable|Driver)
 )
 
 // SnapKeep tells a primary that the export which takes a snapshot still runs. The export sends it first, and then each
 // [SnapKeepInterval]. The primary removes the snapshot of an export that falls silent.
-var SnapKeep = OfHost[SnapRequest, Nothing]("snap.keep", rpc.Plain, V03, PrimaryOnly)
+var SnapKeep = OfHost[SnapRequest, Nothing]("snap.keep", rpc.Plain, PrimaryOnly)
 
 // SnapKeepInterval is the time between the requests [SnapKeep] of an export.
 const SnapKeepInterval = 5 * time.Second

@@ -3,7 +3,7 @@
 // A declaration has the types, the name, the exchange, the first release that serves it, and each [Trait]. A caller sends
 // it to a [Target], and a service makes a handler from it:
 //
-//	var SnapList = OfHost[ImageRequest, []Snapshot]("snap.list", rpc.Plain, V01, Repeatable|Monitor|Driver)
+//	var SnapList = OfHost[ImageRequest, []Snapshot]("snap.list", rpc.Plain, Repeatable|Monitor|Driver)
 //
 //	all, err := api.SnapList.Call(ctx, api.ToHost(nc, id), api.ImageRequest{Image: name})
 //	handler := api.SnapList.Handle(id, listSnapshots)

@@ -9,12 +9,12 @@ import (
 
 // Requests about the drills of recovery plans, served by the policy service. [Site] lists their results and clones.
 var (
-	DrillBegin  = ofSite[DrillBeginRequest, Nothing]("site.drill-begin", rpc.Taken, V04, Drill)
-	DrillEnd    = ofSite[DrillEndRequest, Nothing]("site.drill-end", rpc.Taken, V04, Drill)
-	DrillForget = ofSite[DrillForgetRequest, Nothing]("site.drill-forget", rpc.Taken, V04)
+	DrillBegin  = ofSite[DrillBeginRequest, Nothing]("site.drill-begin", rpc.Taken, Drill)
+	DrillEnd    = ofSite[DrillEndRequest, Nothing]("site.drill-end", rpc.Taken, Drill)
+	DrillForget = ofSite[DrillForgetRequest, Nothing]("site.drill-forget", rpc.Taken)
 	// DrillClone does not wait for the clone to be built; see [Clone].
-	DrillClone  = ofSite[DrillCloneRequest, Directory]("directory.drill-clone", rpc.Taken, V04, Drill)
-	DrillRemove = ofSite[DrillRemoveRequest, Nothing]("directory.drill-remove", rpc.Taken, V04, Repeatable|Drill)
+	DrillClone  = ofSite[DrillCloneRequest, Directory]("directory.drill-clone", rpc.Taken, Drill)
+	DrillRemove = ofSite[DrillRemoveRequest, Nothing]("directory.drill-remove", rpc.Taken, Repeatable|Drill)
 )
 
 // Bounds of what a drill's key can make a site keep.

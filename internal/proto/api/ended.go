@@ -12,7 +12,7 @@ import (
 )
 
 // MirrorKeep records that an operator keeps the copy of an ended replica.
-var MirrorKeep = ofSite[events.DirectoryName, Directory]("mirror.keep", rpc.Taken, V05)
+var MirrorKeep = ofSite[events.DirectoryName, Directory]("mirror.keep", rpc.Taken)
 
 // RemovedMax is how many histories [SharedFilter].Removed may name, so that the reply fits into one message.
 const RemovedMax = 256

@@ -12,9 +12,9 @@ const KeyUnprotectedDisks = "tidemark.guest.unprotected"
 // Requests for [GuestImage] alone, so that a key can be allowed a guest's record and not its disks. Each carries at most
 // [GuestBytesMax].
 var (
-	GuestRead = OfHost[ByteRange, GuestData]("guest.read", rpc.Plain, V04, Repeatable|Driver|Drill)
+	GuestRead = OfHost[ByteRange, GuestData]("guest.read", rpc.Plain, Repeatable|Driver|Drill)
 	// GuestWrite is refused unless the directory is the clone of a plan's drill. The reply means that the data are flushed.
-	GuestWrite = OfHost[GuestData, Nothing]("guest.write", rpc.Taken, V04, PrimaryOnly|Drill)
+	GuestWrite = OfHost[GuestData, Nothing]("guest.write", rpc.Taken, PrimaryOnly|Drill)
 )
 
 // GuestBytesMax fits into a message of any NATS server, as JSON.

@@ -8,7 +8,7 @@ import (
 
 // GuestTell gives the host of any copy of a directory a hypervisor's report, in place of that hypervisor's last one. It
 // is kept in memory, so it is no write.
-var GuestTell = OfHost[GuestReport, Nothing]("guest.report", rpc.Plain, V05, Gateway)
+var GuestTell = OfHost[GuestReport, Nothing]("guest.report", rpc.Plain, Gateway)
 
 // GuestReportInterval is how often a hypervisor repeats a report that has not changed.
 const GuestReportInterval = 10 * time.Second

@@ -4,7 +4,7 @@ import "tidemark/internal/proto/rpc"
 
 // SyncExplain tells a primary why a replica does not follow or keep up. The replica repeats it every few seconds, and
 // sends it once more without a hindrance when that has ended.
-var SyncExplain = OfHost[Explanation, Nothing]("sync.explain", rpc.Plain, V06)
+var SyncExplain = OfHost[Explanation, Nothing]("sync.explain", rpc.Plain)
 
 // Explanation is the body of [SyncExplain].
 type Explanation struct {

@@ -9,17 +9,17 @@ import (
 
 // Requests about the retained history of a directory, served by its host. Those that change something need the primary.
 var (
-	PastInfo = OfHost[Nothing, RetainedHistory]("past.info", rpc.Plain, V02, Repeatable|Monitor|Driver)
-	PastSet  = OfHost[PastSetRequest, RetainedHistory]("past.set", rpc.Plain, V02, PrimaryOnly|Driver)
+	PastInfo = OfHost[Nothing, RetainedHistory]("past.info", rpc.Plain, Repeatable|Monitor|Driver)
+	PastSet  = OfHost[PastSetRequest, RetainedHistory]("past.set", rpc.Plain, PrimaryOnly|Driver)
 	// PastFind resolves a point in time to a position, if this copy can reach it.
-	PastFind = OfHost[PointInTime, ResolvedPoint]("past.find", rpc.Plain, V02, Repeatable|Monitor)
+	PastFind = OfHost[PointInTime, ResolvedPoint]("past.find", rpc.Plain, Repeatable|Monitor)
 	// PastAround and PastClone read the journal.
-	PastAround = OfHost[ActivityRequest, Activity]("past.around", rpc.Long, V02, Repeatable|Monitor)
+	PastAround = OfHost[ActivityRequest, Activity]("past.around", rpc.Long, Repeatable|Monitor)
 	// PastClone is sent by the journal service that opens a clone for the first time.
-	PastClone   = OfHost[PastCloneRequest, Nothing]("past.clone", rpc.Long, V02)
-	PastRestore = OfHost[RestoreRequest, Job]("past.restore", rpc.Plain, V02, PrimaryOnly)
-	MarkSet     = OfHost[MarkRequest, NamedPoint]("mark.set", rpc.Plain, V02, PrimaryOnly)
-	MarkRemove  = OfHost[MarkRequest, Nothing]("mark.remove", rpc.Plain, V02, PrimaryOnly)
+	PastClone   = OfHost[PastCloneRequest, Nothing]("past.clone", rpc.Long)
+	PastRestore = OfHost[RestoreRequest, Job]("past.restore", rpc.Plain, PrimaryOnly)
+	MarkSet     = OfHost[MarkRequest, NamedPoint]("mark.set", rpc.Plain, PrimaryOnly)
+	MarkRemove  = OfHost[MarkRequest, Nothing]("mark.remove", rpc.Plain, PrimaryOnly)
 )
 
 // PointInTime names a point in a directory's history by one of its fields. The zero value is the present.

@@ -174,7 +174,7 @@ type Damage struct {
 }
 
 // ImageRepair is answered after the whole image was read.
-var ImageRepair = OfHost[ImageRequest, Repaired]("image.repair", rpc.Long, V02, PrimaryOnly)
+var ImageRepair = OfHost[ImageRequest, Repaired]("image.repair", rpc.Long, PrimaryOnly)
 
 // Repaired is the result of repairing an image and its snapshots. Blocks have 4 KiB.
 type Repaired struct {
@@ -187,12 +187,12 @@ type Repaired struct {
 // Requests about images that were removed at a directory's primary and are retained here, served by the directory's
 // host.
 var (
-	TrashList   = OfHost[Nothing, Trash]("trash.list", rpc.Plain, V02, Repeatable|Monitor)
-	TrashInfo   = OfHost[ImageRequest, RemovedImage]("trash.info", rpc.Plain, V02, Repeatable) // with its metadata
-	TrashRead   = OfHost[TrashReadRequest, TrashPiece]("trash.read", rpc.Plain, V02, Repeatable)
-	TrashRemove = OfHost[ImageRequest, Nothing]("trash.remove", rpc.Plain, V02)
+	TrashList   = OfHost[Nothing, Trash]("trash.list", rpc.Plain, Repeatable|Monitor)
+	TrashInfo   = OfHost[ImageRequest, RemovedImage]("trash.info", rpc.Plain, Repeatable) // with its metadata
+	TrashRead   = OfHost[TrashReadRequest, TrashPiece]("trash.read", rpc.Plain, Repeatable)
+	TrashRemove = OfHost[ImageRequest, Nothing]("trash.remove", rpc.Plain)
 	// TrashRestore is served where the site is primary, and answered when the image is complete.
-	TrashRestore = OfHost[TrashRestoreRequest, Image]("trash.restore", rpc.Long, V02)
+	TrashRestore = OfHost[TrashRestoreRequest, Image]("trash.restore", rpc.Long)
 )
 
 // Trash lists the removed images of a directory that a node retains.

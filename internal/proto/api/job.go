@@ -9,14 +9,14 @@ import (
 // Requests about jobs, served by the host of their directory. A request without an image refers to the job of the
 // directory itself: a restore, a first sync, a resync, a verification or a scrub.
 var (
-	JobList = OfHost[ImageRequest, []Job]("job.list", rpc.Plain, V02, Repeatable|Monitor) // oldest first; an empty name means all jobs
-	JobInfo = OfHost[JobRequest, Job]("job.info", rpc.Plain, V02, Repeatable|Monitor|Driver)
+	JobList = OfHost[ImageRequest, []Job]("job.list", rpc.Plain, Repeatable|Monitor) // oldest first; an empty name means all jobs
+	JobInfo = OfHost[JobRequest, Job]("job.info", rpc.Plain, Repeatable|Monitor|Driver)
 	// JobWait is answered when a job is ready, paused or concluded, and reports progress until then.
-	JobWait     = OfHost[JobRequest, Job]("job.wait", rpc.Long, V02, Repeatable|Monitor|Driver)
-	JobControl  = OfHost[JobVerbRequest, Job]("job.say", rpc.Plain, V02, Driver)
-	ImageCommit = OfHost[CommitRequest, Job]("image.commit", rpc.Plain, V02, PrimaryOnly)
+	JobWait     = OfHost[JobRequest, Job]("job.wait", rpc.Long, Repeatable|Monitor|Driver)
+	JobControl  = OfHost[JobVerbRequest, Job]("job.say", rpc.Plain, Driver)
+	ImageCommit = OfHost[CommitRequest, Job]("image.commit", rpc.Plain, PrimaryOnly)
 	// ImagePull is [ImageFlatten] that does not wait.
-	ImagePull = OfHost[PullRequest, Job]("image.pull", rpc.Plain, V02, PrimaryOnly)
+	ImagePull = OfHost[PullRequest, Job]("image.pull", rpc.Plain, PrimaryOnly)
 )
 
 // Job describes a job of any type.

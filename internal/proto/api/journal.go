@@ -150,7 +150,7 @@ type FrontLog struct {
 }
 
 // JournalSet changes the settings of a directory's journal. The policy service serves it.
-var JournalSet = ofSite[JournalSetRequest, JournalSettings]("directory.journal", rpc.Taken, V02)
+var JournalSet = ofSite[JournalSetRequest, JournalSettings]("directory.journal", rpc.Taken)
 
 // Bounds of the settings.
 const (
@@ -269,11 +269,11 @@ func seconds(d time.Duration) *float64 {
 }
 
 // JournalDiscard deletes a journal that was kept at a reset. Any service that hosts directories serves it.
-var JournalDiscard = ofSite[JournalDiscardRequest, Nothing]("holder.any.journal.discard", rpc.Taken, V02)
+var JournalDiscard = ofSite[JournalDiscardRequest, Nothing]("holder.any.journal.discard", rpc.Taken)
 
 // LocalAbandon allows a directory to be opened without the content of its local images, which is at a node that is
 // gone. Each journal service replies whether it had failed for that reason.
-var LocalAbandon = ofEach[events.DirectoryID, bool]("holder.any.local.abandon", V02)
+var LocalAbandon = ofEach[events.DirectoryID, bool]("holder.any.local.abandon")
 
 // JournalLost describes what a reset of a journal loses.
 type JournalLost struct {

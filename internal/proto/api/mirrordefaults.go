@@ -8,7 +8,7 @@ import (
 // Requests about the settings that the later directories of a tree start with. They name the tree by its root, and
 // change no existing directory.
 var (
-	MirrorDefaultsSet    = ofSite[MirrorSettings, Nothing]("mirror.defaults-set", rpc.Taken, V05)
-	MirrorDefaultsList   = ofSite[PoolFilter, []MirrorSettings]("mirror.defaults-list", rpc.Query, V05, Repeatable|Monitor)
-	MirrorDefaultsRemove = ofSite[events.DirectoryName, Nothing]("mirror.defaults-remove", rpc.Taken, V05)
+	MirrorDefaultsSet    = ofSite[MirrorSettings, Nothing]("mirror.defaults-set", rpc.Taken)
+	MirrorDefaultsList   = ofSite[PoolFilter, []MirrorSettings]("mirror.defaults-list", rpc.Query, Repeatable|Monitor)
+	MirrorDefaultsRemove = ofSite[events.DirectoryName, Nothing]("mirror.defaults-remove", rpc.Taken)
 )

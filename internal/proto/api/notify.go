@@ -9,9 +9,9 @@ import (
 // Requests about the messages for people, and the heartbeat. They need no JetStream.
 var (
 	// NotifyList asks each notifier for its receivers.
-	NotifyList = ofEach[NotifyListRequest, NodeReceivers]("notify.list", V05, Repeatable|Monitor)
+	NotifyList = ofEach[NotifyListRequest, NodeReceivers]("notify.list", Repeatable|Monitor)
 	// NotifyTest, at a receiver's ID, makes one of the notifiers that have it send a test.
-	NotifyTest = ofSite[Nothing, ReceiverTest]("notify.test.*", rpc.Long, V05)
+	NotifyTest = ofSite[Nothing, ReceiverTest]("notify.test.*", rpc.Long)
 )
 
 // NotifyListRequest is the body of [NotifyList].

@@ -10,11 +10,11 @@ import (
 // Requests that fill an empty image past the journal; see package parcel.
 var (
 	// ParcelBegin is refused if the image has to be written through the journal.
-	ParcelBegin = OfHost[ImageRequest, ParcelPlan]("parcel.begin", rpc.Plain, V04, PrimaryOnly|Driver)
+	ParcelBegin = OfHost[ImageRequest, ParcelPlan]("parcel.begin", rpc.Plain, PrimaryOnly|Driver)
 	// ParcelStep is served at each seat.
-	ParcelStep = OfHost[ParcelStepRequest, Nothing]("parcel.step", rpc.Plain, V04, PrimaryOnly|Driver)
+	ParcelStep = OfHost[ParcelStepRequest, Nothing]("parcel.step", rpc.Plain, PrimaryOnly|Driver)
 	// ParcelCommit has all copies seal a parcel, and makes it the image's content.
-	ParcelCommit = OfHost[Parcel, Nothing]("parcel.commit", rpc.Plain, V04, PrimaryOnly|Driver)
+	ParcelCommit = OfHost[Parcel, Nothing]("parcel.commit", rpc.Plain, PrimaryOnly|Driver)
 )
 
 // Patterns for grants.

@@ -105,7 +105,7 @@ type Peer struct {
 }
 
 // PeerSet changes the settings of a peer.
-var PeerSet = ofSite[PeerSettings, Peer]("peer.set", rpc.Taken, V05, Repeatable)
+var PeerSet = ofSite[PeerSettings, Peer]("peer.set", rpc.Taken, Repeatable)
 
 // PeerSettings are the settings of a peer, which is named by UUID or site name.
 type PeerSettings struct {
@@ -125,7 +125,7 @@ type PeerRemoveRequest struct {
 }
 
 // PeerDirectories asks which directories the peers of a pool have. Policy sends [SharedList] to each that has an address.
-var PeerDirectories = ofSite[Pool, []PeerListing]("peer.directories", rpc.Query, V04, Repeatable|Monitor)
+var PeerDirectories = ofSite[Pool, []PeerListing]("peer.directories", rpc.Query, Repeatable|Monitor)
 
 // PeerListing is a peer's side of a pool, without its drills.
 type PeerListing struct {
@@ -145,7 +145,7 @@ type PeerDirectory struct {
 }
 
 // PeerContacts asks how this site and its peers reach each other.
-var PeerContacts = ofSite[Nothing, Contacts]("peer.contacts", rpc.Plain, V02, Repeatable|Monitor)
+var PeerContacts = ofSite[Nothing, Contacts]("peer.contacts", rpc.Plain, Repeatable|Monitor)
 
 // ContactState is whether a site is reachable.
 type ContactState string

@@ -16,41 +16,41 @@ import (
 
 // Requests that the policy service serves.
 var (
-	SiteInfo         = ofSite[Nothing, Site]("site.info", rpc.Query, V01, Repeatable|Monitor|Driver)
-	PoolCreate       = ofSite[Pool, Pool]("pool.create", rpc.Taken, V01)
-	PoolSet          = ofSite[PoolSettings, PoolSetReply]("pool.set", rpc.Taken, V03)
-	PoolList         = ofSite[Nothing, []Pool]("pool.list", rpc.Query, V01, Repeatable|Monitor)
-	PoolRemove       = ofSite[Pool, Nothing]("pool.remove", rpc.Taken, V01)
-	DirectoryCreate  = ofSite[events.DirectoryName, Directory]("directory.create", rpc.Taken, V01, Driver)
-	DirectoryClone   = ofSite[Clone, Directory]("directory.clone", rpc.Taken, V02)
-	DirectoryResolve = ofSite[events.DirectoryName, Directory]("directory.resolve", rpc.Plain, V01, Repeatable|Monitor|Gateway)
-	DirectoryList    = ofSite[PoolFilter, []Directory]("directory.list", rpc.Query, V01, Repeatable|Monitor|Gateway)
-	DirectoryRemove  = ofSite[Removal, Nothing]("directory.remove", rpc.Taken, V01, Driver)
-	MirrorEnable     = ofSite[Pool, Pool]("mirror.enable", rpc.Taken, V01)
-	MirrorDisable    = ofSite[Pool, Pool]("mirror.disable", rpc.Taken, V01)
-	MirrorAdd        = ofSite[Track, Directory]("mirror.add", rpc.Taken, V01)
-	MirrorRemove     = ofSite[Removal, Nothing]("mirror.remove", rpc.Taken, V01)
-	MirrorPromote    = ofSite[Promote, Directory]("mirror.promote", rpc.Taken, V01)
-	MirrorDemote     = ofSite[events.DirectoryName, Directory]("mirror.demote", rpc.Taken, V01)
-	MirrorResync     = ofSite[Resync, Directory]("mirror.resync", rpc.Taken, V01)
-	MirrorPeers      = ofSite[events.DirectoryName, []PeerCopy]("mirror.peers", rpc.Query, V01, Repeatable|Monitor)
-	MirrorSet        = ofSite[MirrorSettings, Directory]("mirror.set", rpc.Taken, V01)
-	MirrorDiscard    = ofSite[Discard, Directory]("mirror.discard", rpc.Taken, V01)
-	MirrorPlacement  = ofSite[PlacementSettings, Placement]("mirror.placement", rpc.Taken, V01)
-	PeerToken        = ofSite[PeerTokenRequest, PeerTokenReply]("peer.token", rpc.Taken, V01)
-	PeerImport       = ofSite[PeerImportRequest, Peer]("peer.import", rpc.Taken, V01)
-	PeerJoin         = ofSite[JoinRequest, JoinReply]("peer.join", rpc.Plain, V01) // sent by the other site
-	PeerList         = ofSite[Pool, []Peer]("peer.list", rpc.Query, V01, Repeatable|Monitor)
-	PeerRemove       = ofSite[PeerRemoveRequest, Nothing]("peer.remove", rpc.Taken, V01)
+	SiteInfo         = ofSite[Nothing, Site]("site.info", rpc.Query, Repeatable|Monitor|Driver)
+	PoolCreate       = ofSite[Pool, Pool]("pool.create", rpc.Taken)
+	PoolSet          = ofSite[PoolSettings, PoolSetReply]("pool.set", rpc.Taken)
+	PoolList         = ofSite[Nothing, []Pool]("pool.list", rpc.Query, Repeatable|Monitor)
+	PoolRemove       = ofSite[Pool, Nothing]("pool.remove", rpc.Taken)
+	DirectoryCreate  = ofSite[events.DirectoryName, Directory]("directory.create", rpc.Taken, Driver)
+	DirectoryClone   = ofSite[Clone, Directory]("directory.clone", rpc.Taken)
+	DirectoryResolve = ofSite[events.DirectoryName, Directory]("directory.resolve", rpc.Plain, Repeatable|Monitor|Gateway)
+	DirectoryList    = ofSite[PoolFilter, []Directory]("directory.list", rpc.Query, Repeatable|Monitor|Gateway)
+	DirectoryRemove  = ofSite[Removal, Nothing]("directory.remove", rpc.Taken, Driver)
+	MirrorEnable     = ofSite[Pool, Pool]("mirror.enable", rpc.Taken)
+	MirrorDisable    = ofSite[Pool, Pool]("mirror.disable", rpc.Taken)
+	MirrorAdd        = ofSite[Track, Directory]("mirror.add", rpc.Taken)
+	MirrorRemove     = ofSite[Removal, Nothing]("mirror.remove", rpc.Taken)
+	MirrorPromote    = ofSite[Promote, Directory]("mirror.promote", rpc.Taken)
+	MirrorDemote     = ofSite[events.DirectoryName, Directory]("mirror.demote", rpc.Taken)
+	MirrorResync     = ofSite[Resync, Directory]("mirror.resync", rpc.Taken)
+	MirrorPeers      = ofSite[events.DirectoryName, []PeerCopy]("mirror.peers", rpc.Query, Repeatable|Monitor)
+	MirrorSet        = ofSite[MirrorSettings, Directory]("mirror.set", rpc.Taken)
+	MirrorDiscard    = ofSite[Discard, Directory]("mirror.discard", rpc.Taken)
+	MirrorPlacement  = ofSite[PlacementSettings, Placement]("mirror.placement", rpc.Taken)
+	PeerToken        = ofSite[PeerTokenRequest, PeerTokenReply]("peer.token", rpc.Taken)
+	PeerImport       = ofSite[PeerImportRequest, Peer]("peer.import", rpc.Taken)
+	PeerJoin         = ofSite[JoinRequest, JoinReply]("peer.join", rpc.Plain) // sent by the other site
+	PeerList         = ofSite[Pool, []Peer]("peer.list", rpc.Query, Repeatable|Monitor)
+	PeerRemove       = ofSite[PeerRemoveRequest, Nothing]("peer.remove", rpc.Taken)
 )
 
 // Requests of a pool's peers to the policy service. The pool is also part of the subject, so that a peer's permissions
 // can be limited to the pools that it shares.
 var (
-	SharedResolve = ofSite[events.DirectoryName, Directory]("shared.*.resolve", rpc.Plain, V01, Repeatable)
-	SharedList    = ofSite[SharedFilter, []SharedDirectory]("shared.*.list", rpc.Plain, V01, Repeatable)
-	SharedHello   = ofSite[Signed, HelloReply]("shared.*.greet", rpc.Plain, V02) // a [Hello]: the peer's current address
-	SharedLeave   = ofSite[Signed, Nothing]("shared.*.leave", rpc.Plain, V02)    // a [Leave]: the site is no longer a peer
+	SharedResolve = ofSite[events.DirectoryName, Directory]("shared.*.resolve", rpc.Plain, Repeatable)
+	SharedList    = ofSite[SharedFilter, []SharedDirectory]("shared.*.list", rpc.Plain, Repeatable)
+	SharedHello   = ofSite[Signed, HelloReply]("shared.*.greet", rpc.Plain) // a [Hello]: the peer's current address
+	SharedLeave   = ofSite[Signed, Nothing]("shared.*.leave", rpc.Plain)    // a [Leave]: the site is no longer a peer
 )
 
 // ResolveAt asks a peer for its copy of a directory. name is the directory's name at this site.
@@ -390,9 +390,9 @@ func QueuedText(place int) string {
 
 // Requests about followed trees and about the directories of other sites, served by the policy service.
 var (
-	MirrorFollow    = ofSite[Track, Tree]("mirror.follow", rpc.Taken, V02) // the path, and what lies below it
-	MirrorUnfollow  = ofSite[events.DirectoryName, Tree]("mirror.unfollow", rpc.Taken, V02)
-	MirrorAvailable = ofSite[PoolFilter, Available]("mirror.available", rpc.Query, V02, Repeatable|Monitor)
+	MirrorFollow    = ofSite[Track, Tree]("mirror.follow", rpc.Taken) // the path, and what lies below it
+	MirrorUnfollow  = ofSite[events.DirectoryName, Tree]("mirror.unfollow", rpc.Taken)
+	MirrorAvailable = ofSite[PoolFilter, Available]("mirror.available", rpc.Query, Repeatable|Monitor)
 )
 
 // treeSuffix follows a directory's name to denote it and everything below it.

@@ -10,11 +10,11 @@ const StateReplaced = "replaced"
 
 // MirrorOverrule makes a replaced primary take writes again, by a forced promotion. It is answered when the promotion
 // begins. The status shows its end.
-var MirrorOverrule = OfHost[Nothing, Nothing]("mirror.overrule", rpc.Taken, V04, PrimaryOnly)
+var MirrorOverrule = OfHost[Nothing, Nothing]("mirror.overrule", rpc.Taken, PrimaryOnly)
 
 // MirrorEmpty empties a replica that needs a resync, so that a first sync fills it. It is for a disk without room for
 // two copies. The sender must have checked that the primary is whole. It is answered before the copy is empty.
-var MirrorEmpty = OfHost[EmptyRequest, Nothing]("mirror.empty", rpc.Taken, V05)
+var MirrorEmpty = OfHost[EmptyRequest, Nothing]("mirror.empty", rpc.Taken)
 
 // EmptyRequest names the copy to empty, so that a late request spares its successor.
 type EmptyRequest struct {

@@ -18,23 +18,8 @@ type Spec struct {
 	Name     string
 	OfHost   bool // the host of a directory serves it
 	Exchange rpc.Exchange
-	Since    Release // the first that serves it
 	traits   Trait
 }
-
-// Release is a release of Tidemark.
-type Release int
-
-// The releases 0.1.0 to 0.6.0, and the one after them.
-const (
-	V01 Release = iota + 1
-	V02
-	V03
-	V04
-	V05
-	V06
-	V07
-)
 
 // A Trait is a property of a request.
 type Trait uint8
@@ -99,8 +84,8 @@ func declare(s Spec, traits []Trait) Spec {
 type Request[Body, Reply any] struct{ Spec }
 
 // ofSite declares a request to a service of the site.
-func ofSite[Body, Reply any](name string, exchange rpc.Exchange, since Release, traits ...Trait) Request[Body, Reply] {
-	return Request[Body, Reply]{declare(Spec{Name: prefix + name, Exchange: exchange, Since: since}, traits)}
+func ofSite[Body, Reply any](name string, exchange rpc.Exchange, traits ...Trait) Request[Body, Reply] {
+	return Request[Body, Reply]{declare(Spec{Name: prefix + name, Exchange: exchange}, traits)}
 }
 
 // At returns the request for one pool, repository or node: names replace the wildcards of its subject, in order.
@@ -163,11 +148,11 @@ type HostRequest[Body, Reply any] struct{ Spec }
 // OfHost declares a request to the host of a directory. Call it only to initialise a package-level variable. If this
 // package cannot import a request's types, the request is declared in the package of those types. Such a request cannot
 // be granted to a role such as [Monitor].
-func OfHost[Body, Reply any](name string, exchange rpc.Exchange, since Release, traits ...Trait) HostRequest[Body, Reply] {
-	return HostRequest[Body, Reply]{declare(Spec{Name: name, OfHost: true, Exchange: exchange, Since: since}, traits)}
+func OfHost[Body, Reply any](name string, exchange rpc.Exchange, traits ...Trait) HostRequest[Body, Reply] {
+	return HostRequest[Body, Reply]{declare(Spec{Name: name, OfHost: true, Exchange: exchange}, traits)}
 }
 
-// Retyped returns a request with other types, such as those of an earlier release.
+// Retyped returns a request with other types.
 func Retyped[Body, Reply any](d Declaration) HostRequest[Body, Reply] {
 	return HostRequest[Body, Reply]{d.spec()}
 }
@@ -203,8 +188,8 @@ func Amend[Body, Reply any](r HostRequest[Body, Reply], id events.DirectoryID, h
 // SeriesRequest is a request that a host answers in binary, with an [rpc.Series].
 type SeriesRequest[Body any] struct{ Spec }
 
-func series[Body any](name string, since Release, traits ...Trait) SeriesRequest[Body] {
-	return SeriesRequest[Body]{declare(Spec{Name: name, OfHost: true, Exchange: rpc.Paced, Since: since}, traits)}
+func series[Body any](name string, traits ...Trait) SeriesRequest[Body] {
+	return SeriesRequest[Body]{declare(Spec{Name: name, OfHost: true, Exchange: rpc.Paced}, traits)}
 }
 
 // Open sends the request.
@@ -222,8 +207,8 @@ func (r SeriesRequest[Body]) Handle(
 // EachRequest is a request that each process which serves it answers.
 type EachRequest[Body, Reply any] struct{ Spec }
 
-func ofEach[Body, Reply any](name string, since Release, traits ...Trait) EachRequest[Body, Reply] {
-	return EachRequest[Body, Reply](ofSite[Body, Reply](name, rpc.Each, since, traits...))
+func ofEach[Body, Reply any](name string, traits ...Trait) EachRequest[Body, Reply] {
+	return EachRequest[Body, Reply](ofSite[Body, Reply](name, rpc.Each, traits...))
 }
 
 // Call sends the request and returns the replies; see [rpc.CallEach].

@@ -9,16 +9,16 @@ import (
 // Requests about a directory's schedules, served by its primary. [Status] lists them at every site. For a schedule that
 // only makes backups, a replica serves the run, and the dry run of the creation.
 var (
-	ScheduleCreate = OfHost[ScheduleCreateRequest, ScheduleResult]("schedule.create", rpc.Taken, V03, Driver)
-	ScheduleRun    = OfHost[ScheduleRequest, ScheduleResult]("schedule.run", rpc.Taken, V03)
-	ScheduleRemove = OfHost[ScheduleRequest, Nothing]("schedule.remove", rpc.Plain, V03, PrimaryOnly|Driver)
+	ScheduleCreate = OfHost[ScheduleCreateRequest, ScheduleResult]("schedule.create", rpc.Taken, Driver)
+	ScheduleRun    = OfHost[ScheduleRequest, ScheduleResult]("schedule.run", rpc.Taken)
+	ScheduleRemove = OfHost[ScheduleRequest, Nothing]("schedule.remove", rpc.Plain, PrimaryOnly|Driver)
 )
 
 // Requests about the schedules of trees, served by the policy service.
 var (
-	TreeScheduleCreate = ofSite[TreeScheduleCreateRequest, Schedule]("directory.schedule-create", rpc.Taken, V03)
-	TreeScheduleList   = ofSite[Nothing, []Schedule]("directory.schedule-list", rpc.Query, V03, Repeatable|Monitor)
-	TreeScheduleRemove = ofSite[TreeScheduleRequest, Nothing]("directory.schedule-remove", rpc.Taken, V03)
+	TreeScheduleCreate = ofSite[TreeScheduleCreateRequest, Schedule]("directory.schedule-create", rpc.Taken)
+	TreeScheduleList   = ofSite[Nothing, []Schedule]("directory.schedule-list", rpc.Query, Repeatable|Monitor)
+	TreeScheduleRemove = ofSite[TreeScheduleRequest, Nothing]("directory.schedule-remove", rpc.Taken)
 )
 
 // ScheduleRequest names a schedule.

@@ -7,7 +7,7 @@ import (
 
 // ScrubStart makes a directory's host scrub all copies at its site, or joins the scrub that an earlier request has
 // started. The concluded job has the result.
-var ScrubStart = OfHost[ScrubRequest, Job]("scrub.start", rpc.Plain, V03)
+var ScrubStart = OfHost[ScrubRequest, Job]("scrub.start", rpc.Plain)
 
 // ScrubRequest starts a scrub.
 type ScrubRequest struct {

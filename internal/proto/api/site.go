@@ -8,10 +8,10 @@ import (
 
 // Requests served by the process that embeds the site's NATS server.
 var (
-	LogSync = ofSite[LogSyncRequest, Nothing]("log.sync", rpc.Plain, V01)
-	LogInfo = ofSite[Nothing, LogInfoReply]("log.info", rpc.Plain, V01, Repeatable)
+	LogSync = ofSite[LogSyncRequest, Nothing]("log.sync", rpc.Plain)
+	LogInfo = ofSite[Nothing, LogInfoReply]("log.info", rpc.Plain, Repeatable)
 	// LogDamaged is answered by each such process.
-	LogDamaged = ofEach[Nothing, DamagedBlocks]("log.damaged", V03, Repeatable|Monitor)
+	LogDamaged = ofEach[Nothing, DamagedBlocks]("log.damaged", Repeatable|Monitor)
 )
 
 // DamagedBlocks names the folders in which a node keeps copies of damaged blocks of its NATS store.
@@ -65,7 +65,7 @@ type LogInfoReply struct {
 }
 
 // Certificates asks each process for the certificates that it presents.
-var Certificates = ofEach[Nothing, []Certificate]("certificates", V02, Repeatable|Monitor)
+var Certificates = ofEach[Nothing, []Certificate]("certificates", Repeatable|Monitor)
 
 // Certificate is the TLS certificate of a listener.
 type Certificate struct {
@@ -79,7 +79,7 @@ type Certificate struct {
 }
 
 // Dashboard asks which node serves the dashboard.
-var Dashboard = ofSite[Nothing, DashboardAddress]("dashboard", rpc.Plain, V01, Repeatable)
+var Dashboard = ofSite[Nothing, DashboardAddress]("dashboard", rpc.Plain, Repeatable)
 
 // DashboardAddress is where the dashboard is served.
 type DashboardAddress struct {
@@ -88,7 +88,7 @@ type DashboardAddress struct {
 }
 
 // SiteIdentity asks which site a NATS server belongs to. Each process of the site answers, and every user may ask.
-var SiteIdentity = ofEach[Nothing, Identity]("site.identity", V07, Repeatable)
+var SiteIdentity = ofEach[Nothing, Identity]("site.identity", Repeatable)
 
 // Identity names a site.
 type Identity struct {
@@ -97,7 +97,7 @@ type Identity struct {
 }
 
 // AccessKeptOut tells each process with a guestbook which users the sender keeps out, and asks for its list.
-var AccessKeptOut = ofEach[KeptOut, KeptOut]("site.kept-out", V07, Repeatable)
+var AccessKeptOut = ofEach[KeptOut, KeptOut]("site.kept-out", Repeatable)
 
 // KeptOut lists the users that a restore has brought back, and that no operator has accepted.
 type KeptOut struct {
@@ -110,11 +110,11 @@ type KeptOut struct {
 
 // AccessCompare asks each process with a guestbook to compare the users that the site admits with those
 // that it admitted before.
-var AccessCompare = ofEach[Nothing, AccessReport]("site.guests", V02, Repeatable|Monitor)
+var AccessCompare = ofEach[Nothing, AccessReport]("site.guests", Repeatable|Monitor)
 
 // AccessAccept confirms the users that the site admits now, which ends the warning. It has its own subject, so that a
 // read-only key cannot send it.
-var AccessAccept = ofEach[Nothing, AccessReport]("site.accept-guests", V02)
+var AccessAccept = ofEach[Nothing, AccessReport]("site.accept-guests")
 
 // AccessReport reports whether a site's state has gone back in time, as after a restore from backup, and how that
 // changes the users that it admits.
@@ -161,10 +161,10 @@ type AccessChange struct {
 // Requests that the notifier service serves.
 var (
 	// WebhookList is taken, so that [rpc.ErrTaken] tells a slow notifier from none.
-	WebhookList    = ofSite[Nothing, []Webhook]("webhook.list", rpc.Taken, V01, Repeatable|Monitor)
-	WebhookDead    = ofSite[Nothing, []DeadLetter]("webhook.dead", rpc.Query, V01, Repeatable|Monitor)
-	WebhookRetry   = ofSite[Letters, []DeadLetter]("webhook.retry", rpc.Taken, V01)   // those sent again
-	WebhookDiscard = ofSite[Letters, []DeadLetter]("webhook.discard", rpc.Taken, V01) // those that are dropped
+	WebhookList    = ofSite[Nothing, []Webhook]("webhook.list", rpc.Taken, Repeatable|Monitor)
+	WebhookDead    = ofSite[Nothing, []DeadLetter]("webhook.dead", rpc.Query, Repeatable|Monitor)
+	WebhookRetry   = ofSite[Letters, []DeadLetter]("webhook.retry", rpc.Taken)   // those sent again
+	WebhookDiscard = ofSite[Letters, []DeadLetter]("webhook.discard", rpc.Taken) // those that are dropped
 )
 
 // NotifierSubjects returns the subjects of all requests that the notifier service serves.

@@ -9,7 +9,7 @@ import (
 )
 
 // DirectorySummary asks policy for the directories that are not properly mapped.
-var DirectorySummary = ofSite[Nothing, Summary]("directory.summary", rpc.Query, V01, Repeatable|Monitor)
+var DirectorySummary = ofSite[Nothing, Summary]("directory.summary", rpc.Query, Repeatable|Monitor)
 
 // Summary lists the directories that are not properly mapped, and only counts the others.
 type Summary struct {
@@ -35,7 +35,7 @@ type Held struct {
 func ReportSubjects(service string) string { return prefix + "report.*." + events.Token(service) }
 
 // HostReport asks a service about all directories that it hosts. [Request.At] takes the node and the service.
-var HostReport = ofSite[ReportRequest, Report]("report.*.*", rpc.Query, V01, Repeatable|Monitor)
+var HostReport = ofSite[ReportRequest, Report]("report.*.*", rpc.Query, Repeatable|Monitor)
 
 // ReportRequest asks a host about its directories.
 type ReportRequest struct {

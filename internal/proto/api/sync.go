@@ -69,7 +69,7 @@ type FeedPace struct {
 }
 
 // HistoryRead asks a host for the tags and the end of its history.
-var HistoryRead = OfHost[HistoryRequest, History]("history", rpc.Plain, V01, Repeatable)
+var HistoryRead = OfHost[HistoryRequest, History]("history", rpc.Plain, Repeatable)
 
 // HistoryRequest is sent by another site.
 type HistoryRequest struct {
@@ -219,11 +219,11 @@ type SplitTag struct {
 var (
 	// MirrorVerify is answered when everything was compared. It is rejected where the directory is
 	// primary.
-	MirrorVerify = OfHost[VerifyRequest, Verified]("mirror.verify", rpc.Long, V01)
+	MirrorVerify = OfHost[VerifyRequest, Verified]("mirror.verify", rpc.Long)
 
 	// VerifyOutline and VerifyContent are answered like SyncStart and SyncObject.
-	VerifyOutline = series[VerifyOutlineRequest]("verify.outline", V01)
-	VerifyContent = series[VerifyContentRequest]("verify.content", V01)
+	VerifyOutline = series[VerifyOutlineRequest]("verify.outline")
+	VerifyContent = series[VerifyContentRequest]("verify.content")
 )
 
 // VerifyRequest asks a follower to compare its copy with its source.
@@ -320,7 +320,7 @@ type VerifyContentRequest struct {
 
 // SyncConfirm reports to a primary how far a follower's own journal is safe. It is sent only while
 // [events.HeadAdvanced.Confirm] requests it, so never to a release that lacks it.
-var SyncConfirm = OfHost[Confirmation, Nothing]("sync.confirm", rpc.Plain, V02)
+var SyncConfirm = OfHost[Confirmation, Nothing]("sync.confirm", rpc.Plain)
 
 // Confirmation is a follower's promise that a forced promotion at its site would preserve everything up to a mark, even
 // after a power cut there.

@@ -160,28 +160,3 @@ func (r Retry) run(ctx context.Context, repeatable bool, send func(context.Conte
 func (r Retry) mayPass(err error) bool {
 	return rpc.IsNoResponder(err) || fault.CodeOf(err) == fault.NotReady || (r.Also != nil && r.Also(err))
 }
-
-// Probe returns a target that distinguishes a service that is too old for a request from a service that is not running.
-// If no service listens for a request, the target sends a second request that all releases serve. If that one is
-// answered, the service runs but lacks the first request, and the call fails with the error from tooOld.
-func Probe(to Target, tooOld func() error) Target {
-	return TargetFunc(func(ctx context.Context, call Call) error {
-		err := to.Send(ctx, call)
-		if !rpc.IsNoResponder(err) || call.Request.Since == V01 {
-			return err
-		}
-
-		// Send a request that all releases serve.
-		if call.Request.OfHost {
-			if ImageList.Do(ctx, to, Nothing{}) != nil {
-				return err
-			}
-		} else if err := SiteInfo.Do(ctx, to, Nothing{}); err != nil {
-			return err
-		}
-		if err := to.Send(ctx, call); !rpc.IsNoResponder(err) { // the service may have just started
-			return err
-		}
-		return tooOld()
-	})
-}

@@ -18,7 +18,6 @@ var (
 	errAbsent   = rpc.NoResponder(fault.New(fault.Timeout, "absent"))
 	errNotReady = fault.New(fault.NotReady, "opening")
 	errLate     = fault.New(fault.Timeout, "late")
-	errOld      = fault.New(fault.Busy, "too old")
 )
 
 // script is a target that answers with its errors, in order.
@@ -29,27 +28,20 @@ func (s *script) Send(context.Context, api.Call) (err error) {
 	return err
 }
 
-func TestRetryAndProbe(t *testing.T) {
+func TestRetry(t *testing.T) {
 	retry := api.Retry{For: time.Second, Pause: wait.Backoff{First: time.Second, Max: time.Second}, Also: func(error) bool { return true }}.To
-	probe := func(to api.Target) api.Target { return api.Probe(to, func() error { return errOld }) }
 	for name, c := range map[string]struct {
-		through func(api.Target) api.Target
 		request api.Declaration
 		answers script
 		want    error
 	}{
-		"a command that was not executed is repeated": {retry, api.SnapCreate, script{errAbsent, errNotReady, nil}, nil},
-		"a command that timed out is not":             {retry, api.SnapCreate, script{errLate}, errLate},
-		"a repeatable request is":                     {retry, api.SnapList, script{errLate, nil}, nil},
-		"repeating ends":                              {retry, api.SnapList, script{errAbsent, errAbsent, errNotReady}, errNotReady},
-		"an earlier host":                             {probe, api.ScrubStart, script{errAbsent, nil, errAbsent}, errOld},
-		"an earlier policy":                           {probe, api.AccessList, script{errAbsent, nil, errAbsent}, errOld},
-		"a host that has just started":                {probe, api.ScrubStart, script{errAbsent, nil, nil}, nil},
-		"no host":                                     {probe, api.ScrubStart, script{errAbsent, errAbsent}, errAbsent},
-		"a request that all releases serve":           {probe, api.ImageInfo, script{errAbsent}, errAbsent},
+		"a command that was not executed is repeated": {api.SnapCreate, script{errAbsent, errNotReady, nil}, nil},
+		"a command that timed out is not":             {api.SnapCreate, script{errLate}, errLate},
+		"a repeatable request is":                     {api.SnapList, script{errLate, nil}, nil},
+		"repeating ends":                              {api.SnapList, script{errAbsent, errAbsent, errNotReady}, errNotReady},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			err := api.Retyped[any, any](c.request).Do(t.Context(), c.through(&c.answers), nil)
+			err := api.Retyped[any, any](c.request).Do(t.Context(), retry(&c.answers), nil)
 			if !errors.Is(err, c.want) || len(c.answers) > 0 {
 				t.Errorf("%s: %v, with %d answers left", name, err, len(c.answers))
 			}

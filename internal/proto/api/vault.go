@@ -9,8 +9,8 @@ import (
 // hosts the directory. The subjects are those of a seat, so a key may send them if it may send [PastInfo] and
 // [PastClone] to every directory, which no peer's may.
 var (
-	VaultList  = ofSite[VaultRequest, Vaults]("holder.vaults@*.past.info", rpc.Plain, V03, Repeatable)
-	VaultClone = ofSite[VaultCloneRequest, Nothing]("holder.vaults@*.past.clone", rpc.Long, V03)
+	VaultList  = ofSite[VaultRequest, Vaults]("holder.vaults@*.past.info", rpc.Plain, Repeatable)
+	VaultClone = ofSite[VaultCloneRequest, Nothing]("holder.vaults@*.past.clone", rpc.Long)
 )
 
 // VaultID names one of the stores in which a site retains the past of a directory.

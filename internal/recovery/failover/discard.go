@@ -2,7 +2,6 @@ package failover
 
 import (
 	"context"
-	"errors"
 	"slices"
 
 	"tidemark/events"
@@ -11,7 +10,6 @@ import (
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/hints"
 )
 
 // orDiscard names the flag, but no command: it deletes data, so an operator must not paste it unread.
@@ -158,29 +156,4 @@ func (m *Move) dueResyncs() []*task {
 func (m *Move) cancelResync(ctx context.Context, t *task) error {
 	r := api.JobVerbRequest{ID: m.abandoned[t.name], Verb: events.JobCancel}
 	return fault.Ignore(fault.Busy, api.JobControl.Do(ctx, m.Here.HostOnce(t.here.Directory), r)) // Busy: it is ending anyway
-}
-
-// checkReleases blocks each directory whose old copy must be deleted before its resync, if its node runs a release that
-// is too old to do that. hostOf returns the target for requests to a directory's host.
-func (m *Move) checkReleases(ctx context.Context, hostOf func(events.DirectoryID) api.Target) {
-	for _, t := range m.tasks {
-		if t.emptiesFirst() && cannotEmpty(ctx, hostOf(t.here.ID), t.here.primary()) {
-			t.block(because(Blocked, "it does not fit twice, and node %s runs a release that cannot delete the old copy first; upgrade that node, or free space", t.here.Node).
-				as(fault.NoSpace).try(hints.Here("df")))
-		}
-	}
-}
-
-// cannotEmpty reports whether a host's release is too old to know [api.MirrorEmpty], the request that deletes a copy
-// before its resync. No node reports its release, so cannotEmpty sends a request that a newer host always refuses, and
-// that an older host does not serve.
-//
-// A replica is asked to empty a copy that ends at an impossible position. A primary does not serve that request, so it
-// is asked to purge an image without a name, which the same release has introduced.
-func cannotEmpty(ctx context.Context, host api.Target, primary bool) bool {
-	host = api.Probe(host, func() error { return errors.ErrUnsupported })
-	if primary {
-		return errors.Is(api.ImagePurge.Do(ctx, host, api.ImageRequest{}), errors.ErrUnsupported)
-	}
-	return errors.Is(api.MirrorEmpty.Do(ctx, host, api.EmptyRequest{End: ^events.Position(0)}), errors.ErrUnsupported)
 }

@@ -1,15 +1,12 @@
 package failover
 
 import (
-	"context"
 	"slices"
 	"strings"
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 func pairAt(path string, here side) *pair {
@@ -58,27 +55,5 @@ func TestResyncsGiveWayToAnEmptiedCopy(t *testing.T) {
 	}
 	if d := m.decide(pairAt("/stuck", replica(split(api.WrittenYes)))); d.step != Resync {
 		t.Errorf("the choice of a history is forgotten after the cancellation: %s", d.why)
-	}
-}
-
-func TestEarlierReleaseCannotEmpty(t *testing.T) {
-	for release, want := range map[api.Release]Step{api.V04: Blocked, api.V05: Resync} {
-		host := api.TargetFunc(func(_ context.Context, call api.Call) error {
-			switch since := call.Request.Since; {
-			case since > release:
-				return rpc.NoResponder(fault.New(fault.Timeout, "nobody"))
-			case since == api.V05:
-				return fault.New(fault.Busy, "refused")
-			}
-			return nil
-		})
-		for _, here := range []side{primary(), replica()} {
-			tight := &task{pair: pairAt("/a", here), step: Resync, tight: true}
-			fits := &task{pair: pairAt("/b", here), step: Resync}
-			m := &Move{tasks: []*task{tight, fits}}
-			if m.checkReleases(t.Context(), func(events.DirectoryID) api.Target { return host }); tight.step != want || fits.step != Resync {
-				t.Errorf("release %v, %s: %s and %s", release, here.Role, tight.step, fits.step)
-			}
-		}
 	}
 }

@@ -56,11 +56,6 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 	sizes := m.inspect(ctx)
 	m.checkSpace(sizes, m.discardedSizes(ctx))
 	m.checkWritable()
-	b, err := m.Here.Connect()
-	if err != nil {
-		return Plan{}, err
-	}
-	m.checkReleases(ctx, func(id events.DirectoryID) api.Target { return api.ToHost(b.Conn(), id) })
 	m.checkThirdSites(ctx)
 	m.assessLosses(ctx)
 	m.assessConflicts(ctx)

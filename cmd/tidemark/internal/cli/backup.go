@@ -163,7 +163,7 @@ func runRepoJob[Body any](
 	if err != nil {
 		return api.Job{}, err
 	}
-	job, err := request.Call(reqCtx, hostThatCan(r.Client, d, "make or restore backups"), body)
+	job, err := request.Call(reqCtx, r.Client.Host(d), body)
 	if err != nil {
 		return job, err
 	}

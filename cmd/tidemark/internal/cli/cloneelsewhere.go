@@ -64,14 +64,11 @@ func (o *cloneElsewhere) run(ctx context.Context, c *cli, from, to events.ImageN
 func requestClone(ctx context.Context, c *cli, s *admin.Client, r api.CloneImageRequest) (api.ClonedImage, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	policy := api.Probe(s, func() error {
-		return fault.New(fault.Busy, "the site runs a release that cannot clone between directories: upgrade its nodes")
-	})
 	resolveAndSend := api.TargetFunc(func(ctx context.Context, call api.Call) error {
 		if _, err := s.Resolve(ctx, r.From.DirectoryName); err != nil {
 			return err
 		}
-		return policy.Send(ctx, call)
+		return s.Send(ctx, call)
 	})
 	cloned, err := api.CloneImage.Call(ctx, s.Retry().To(resolveAndSend), r)
 	if err != nil {

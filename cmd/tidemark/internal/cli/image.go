@@ -134,16 +134,6 @@ func newImageResize(c *cli) *cobra.Command {
 	return cmd
 }
 
-// purgeError returns the error of `image remove --with-snapshots`. refusal is the error of the plain removal, which is
-// tried first. err is the result of the purge that follows, which removes the image with its snapshots. If the host's
-// release is too old to purge, the returned error has both. Otherwise it is err.
-func purgeError(refusal, err error) error {
-	if fault.ReasonOf(err) == fault.NotServed {
-		return fmt.Errorf("%w; --with-snapshots has no effect, because %w", refusal, err)
-	}
-	return err
-}
-
 func newImageRemove(c *cli) *cobra.Command {
 	var withSnapshots bool
 	cmd := &cobra.Command{
@@ -155,11 +145,10 @@ has taken for itself go with it.
 With --with-snapshots all its snapshots go too, and no schedule can take another in
 between. If one of them is protected or open, nothing is removed.`,
 		RunE: c.request(named(admin.ParseImage, func(ctx context.Context, s *admin.Client, name events.ImageName, _ []string) error {
-			// The plain removal comes first, because it also works for conflict images and at earlier releases.
+			// The plain removal comes first, because it also works for conflict images.
 			err := s.RemoveImage(ctx, name)
 			if fault.CodeOf(err) == fault.Busy && withSnapshots {
-				purgeErr := api.ImagePurge.Do(ctx, s.HostOf(name.DirectoryName), api.ImageRequest{Image: name.Image})
-				err = purgeError(err, purgeErr)
+				err = api.ImagePurge.Do(ctx, s.HostOf(name.DirectoryName), api.ImageRequest{Image: name.Image})
 			} else if fault.ReasonOf(err) == fault.HasSnapshots {
 				err = fmt.Errorf("%w: --with-snapshots removes its snapshots too", err)
 			}

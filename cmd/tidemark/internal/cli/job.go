@@ -219,16 +219,6 @@ func newJobLimit(c *cli) *cobra.Command {
 	return cmd
 }
 
-// hostThatCan returns the target for a request to the host of a directory, where that request is unknown to earlier
-// releases. A host of such a release would never answer, so the target detects that host and fails instead of waiting.
-// The parameter what completes the error's words "a release that cannot", as in "make backups".
-func hostThatCan(s *admin.Client, d api.Directory, what string) api.Target {
-	tooOld := func() error {
-		return fault.New(fault.Busy, "directory %s is hosted by a release that cannot %s: upgrade node %s", d.Name, what, d.Node)
-	}
-	return s.Retry().To(api.Probe(s.HostOnce(d), tooOld))
-}
-
 // controlJob asks a job to pause, resume, pivot, cancel or change its bandwidth, as request.Verb says. It returns the
 // job's state once the request is recorded, and does not wait for the job to end.
 func controlJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job, request api.JobVerbRequest) (api.Job, error) {

@@ -76,10 +76,7 @@ days unless you set it.`,
 		if request == (api.PoolSettings{Pool: pool.Pool}) {
 			return fault.New(fault.Usage, "nothing to set: give --masters or --scrub-every")
 		}
-		tooOld := func() error {
-			return fault.New(fault.NotReady, "the site runs a version whose pools have no settings: upgrade it first")
-		}
-		reply, err := api.PoolSet.Call(ctx, api.Probe(s, tooOld), request)
+		reply, err := api.PoolSet.Call(ctx, s, request)
 		if err != nil {
 			return err
 		}

@@ -65,7 +65,7 @@ overwrites the others' blocks there, for good.`,
 		if err != nil {
 			return err
 		}
-		job, err := api.ScrubStart.Call(reqCtx, hostThatCan(s, d, "scrub"), request)
+		job, err := api.ScrubStart.Call(reqCtx, s.Host(d), request)
 		if rpc.IsUnknownField(err) {
 			return fault.New(fault.Busy, "directory %s is hosted by a release that has no --trust: upgrade node %s", d.Name, d.Node)
 		}

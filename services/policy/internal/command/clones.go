@@ -190,12 +190,9 @@ func (c *Commands) copyImage(ctx context.Context, r api.CloneImageRequest, d api
 }
 
 // host returns the target through which requests about a clone are sent to the host of d. Each request gets a timeout.
-// The target returns an explanatory error if no node serves the directory, or if the host's release is too old for
-// cloning.
+// The target returns an explanatory error if no node serves the directory.
 func (c *Commands) host(d api.Directory) api.Target {
-	to := api.Probe(api.ToHost(c.bus.Conn(), d.ID), func() error {
-		return fault.New(fault.Busy, "directory %s is hosted by a release that cannot clone between directories: upgrade node %s", d.Name, d.Node)
-	})
+	to := api.ToHost(c.bus.Conn(), d.ID)
 	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
 		ctx, cancel := context.WithTimeout(ctx, c.timeouts.Holder)
 		defer cancel()
