@@ -72,17 +72,6 @@ type Traits struct {
 	Level Level `json:"level,omitempty"`
 }
 
-// Level is a protocol level: what a release understands. Release 0.6.0 announces none, which counts as zero.
-type Level uint16
-
-// The levels.
-const (
-	// LevelPasses sends and checks passes, and reads another site's journal through its host; see [PairingKeys].
-	LevelPasses Level = 1
-	// LevelNewest is the level of this release.
-	LevelNewest = LevelPasses
-)
-
 // FormerIncarnations is how many ended incarnations of each instance a site remembers, and so refuses to add again.
 const FormerIncarnations = 16
 

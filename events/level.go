@@ -1,0 +1,19 @@
+package events
+
+// Level is a protocol level: what a release understands. Every process announces its own, and one that announces none
+// is at zero. Behaviour that the previous release cannot take waits until the other process has reached a gate.
+type Level uint16
+
+// The range of levels that this release works with.
+const (
+	// LevelOldest is the level of the previous release, 0.6.0.
+	LevelOldest Level = 0
+	// LevelNewest is the level of this release.
+	LevelNewest Level = 1
+)
+
+// The gates. A gate is deleted, with the code for processes below it, when [LevelOldest] reaches it.
+const (
+	// LevelPasses sends and checks passes, and reads another site's journal through its host; see [PairingKeys].
+	LevelPasses Level = 1
+)
