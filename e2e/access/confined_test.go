@@ -170,7 +170,7 @@ func TestPeersAreConfinedOnceBothAreUpgraded(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	frequentHellos(t)
-	old := harness.SixthRelease.Program(t)
+	old := harness.PreviousProgram(t)
 	east, west := keyedPair(t, old, old, "rx-tx")
 	north := thirdSite(t, east, old)
 	restartAs(east, harness.Program)

@@ -198,26 +198,6 @@ func TestTokensWithoutAnAuthority(t *testing.T) {
 	handOver(east, west)
 }
 
-func TestListenMirrorsWithTheSecondRelease(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	for _, oldIssues := range []bool{true, false} {
-		current, old := harness.NewSite(t, "current").ListenAt(2), harness.NewSite(t, "old")
-		current.Start()
-		old.Binary, old.Flags = harness.SecondRelease.Program(t), []string{"--nats-ca", filepath.Join(current.Data(), "site-ca.pem")}
-		old.Start()
-		primary, replica, flags := old, current, []string(nil)
-		if !oldIssues {
-			primary, replica, flags = current, old, []string{"--ca-out", filepath.Join(old.Dir, "current.pem")}
-		}
-		primary.CreateImage(harness.ClusterImage, "8MiB")
-		replica.Must("pool", "create", "vms")
-		follow(replica, primary, flags...)
-		demandMirrored(primary, replica, "first")
-		handOver(primary, replica)
-	}
-}
-
 func TestPeersGainListenOneAtATime(t *testing.T) {
 	tier.Medium(t)
 	t.Parallel()
@@ -396,33 +376,6 @@ func TestAuthorityOutlivesGrowthAndRescue(t *testing.T) {
 		return harness.Unless(r.Code == 0, "%s", r)
 	})
 	demandMirrored(survivor, west, "rescued")
-}
-
-// TestListenBesideANodeOfTheSecondRelease lets any node answer a request, also the one that knows no authorities.
-func TestListenBesideANodeOfTheSecondRelease(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	c, _ := harness.NewClusterWithSecret(t)
-	c.Nodes[2].Binary = harness.SecondRelease.Program(t)
-	first := c.Nodes[0].ListenAt(11)
-	c.Start(c.Nodes...)
-	first.CreateImage(harness.ClusterImage, "8MiB")
-	west := harness.NewSite(t, "west").ListenAt(3)
-	west.Start()
-	west.Must("pool", "create", "vms")
-	foreign, _ := tokenFile(west)
-	for range 10 {
-		if _, token := tokenFile(first); token["authority"] == nil || token["seed"] == nil {
-			t.Fatalf("a token for %v lacks the authority or the key", token["url"])
-		}
-		if _, token := tokenFile(first, "--ca-out", filepath.Join(first.Dir, "east.pem")); token["seed"] == nil {
-			t.Fatalf("a token for %v lacks the key", token["url"])
-		}
-		if r := first.Run("mirror", "peer", "import-token", "vms", "--token-file", foreign); r.Code == 0 || !strings.Contains(r.String(), "--ca-out") {
-			t.Fatalf("a node could not reach this peer: %s", r)
-		}
-	}
-	follow(west, first)
 }
 
 // TestOwnFileWithTheAuthoritysNameStays has an operator's certificate where the site's authority would be written.

@@ -70,13 +70,13 @@ func TestMomentsAreRestoredAndServed(t *testing.T) {
 	}
 }
 
-func TestThirdReleaseSharesARepositoryWithSegments(t *testing.T) {
+func TestPreviousReleaseSharesARepositoryWithSegments(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	const disk = "vms/db/disk"
 	v, random := harness.NewVault(t), seeded.Rand(t)
 	east, old := harness.StartSite(t, "east", v.Flag()), harness.NewSite(t, "west", v.Flag())
-	old.Binary = harness.ThirdRelease.Program(t)
+	old.Binary = harness.PreviousProgram(t)
 	old.Start()
 	old.Must(harness.InVault("init", "--chunk-size", "64KiB")...)
 	east.CreateImage(disk, "1MiB")
@@ -97,14 +97,4 @@ func TestThirdReleaseSharesARepositoryWithSegments(t *testing.T) {
 	old.DemandMoment(base, atBase)
 	east.Must(harness.InVault("verify")...)
 	east.DemandMoment(moment, east.ReadAll(disk))
-
-	harness.Peers(t, "shared", east, old)
-	east.CreateImage("shared/a/disk", "1MiB")
-	old.Must("mirror", "add", "shared/a")
-	harness.AwaitLevel(t, east, old, "shared/a")
-	if r := east.Run("schedule", "create", "shared/a", "c", harness.LeapDay, "--backup=vault", "--continuous=5s"); !harness.Contains(r.Stderr, "understands continuous backups") {
-		t.Errorf("with a replica that would drop the setting: %v", r)
-	}
-	east.Must("schedule", "create", "shared/a", "c", harness.LeapDay, "--backup=vault")
-	harness.AwaitLevel(t, east, old, "shared/a")
 }

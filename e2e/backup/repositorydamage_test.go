@@ -79,12 +79,12 @@ func TestDamagedBackupIsSalvagedAndHealed(t *testing.T) {
 	s.Must(harness.InVault("restore", b.ID, "vms/whole", "--salvage")...)
 }
 
-func TestThirdReleaseUsesARepositoryWithFindings(t *testing.T) {
+func TestPreviousReleaseUsesARepositoryWithFindings(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	v := harness.NewVault(t)
 	s, old := harness.StartSite(t, "east", v.Flag()), harness.NewSite(t, "west", v.Flag())
-	old.Binary = harness.ThirdRelease.Program(t)
+	old.Binary = harness.PreviousProgram(t)
 	old.Start()
 	s.Must(harness.InVault("init")...)
 	s.CreateImage("vms/db/a", "64KiB")
@@ -102,7 +102,6 @@ func TestThirdReleaseUsesARepositoryWithFindings(t *testing.T) {
 	old.Must(harness.InVault("remove", b.ID)...)
 	old.Binary = harness.Program // for its commands
 	old.Must(harness.InVault("list", "vms", "--all")...)
-	old.Refused(5, "busy", harness.InVault("restore", next.ID, "vms/new", "--salvage")...)
 	wantDamagedBackups(s, 0)
 	s.Must(harness.InVault("restore", next.ID, "vms/new", "--wait")...)
 	if !bytes.Equal(s.ReadAll("vms/new/a"), want) {

@@ -33,20 +33,3 @@ func TestScheduleWaitsForTheHolderOfALease(t *testing.T) {
 	s := listed("it takes a snapshot", func(s api.Schedule) bool { return s.Snapshots > 0 })
 	r.Site.DemandHolds(harness.GuestImage+"@"+s.LastSnapshot, "late")
 }
-
-func TestTreeScheduleWaitsForTheLastNode(t *testing.T) {
-	t.Parallel()
-	c := harness.NewCluster(t, "east")
-	first, last := c.Nodes[0], c.Nodes[2]
-	last.Binary = harness.SecondRelease.Program(t)
-	c.StartWithImage()
-	create := []string{"schedule", "create", "vms/...", "s", harness.LeapDay}
-	if r := first.Run(create...); r.Code != 5 || !harness.Contains(r.Stderr, "node "+last.Node()) {
-		t.Errorf("%s", r)
-	}
-	last.Terminate()
-	last.Binary = harness.Program
-	c.Start(last)
-	c.AwaitWhole(harness.ClusterDirectory)
-	first.Must(create...)
-}

@@ -149,31 +149,3 @@ func TestLatestBackupFollowsTheLineage(t *testing.T) {
 		t.Errorf("%s", r)
 	}
 }
-
-func TestThirdReleaseSharesARepositoryWithScopeRestores(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	harness.WithReleases(t, func(t *testing.T, program string) {
-		v, random := harness.NewVault(t), seeded.Rand(t)
-		old := harness.NewSite(t, "east", v.Flag())
-		old.Binary = program
-		old.Start()
-		old.Must(harness.InVault("init")...)
-		old.CreateImage("vms/db/disk", "4096")
-		first := old.BackUpToVault("vms/db")
-		want := old.WriteNoise(random, "vms/db/disk", 0, 4096)
-		old.BackUpToVault("vms/db")
-		if r := harness.RunCommand(t, nil, harness.RestoreLatest("vms", "new", "--nats-url", old.URL())...); !harness.Contains(r.Stderr, "a release without --at") {
-			t.Errorf("%s", r)
-		}
-		north := harness.StartSite(t, "north", v.Flag())
-		north.Must(harness.RestoreLatest("vms", "--wait")...)
-		b := north.BackUpToVault("vms/db")
-		old.Must(harness.InVault("remove", first.ID)...)
-		old.Must(harness.InVault("verify")...)
-		old.Must(harness.InVault("restore", b.ID, "vms/back", "--wait")...)
-		if !bytes.Equal(old.ReadAll("vms/back/disk"), want) {
-			t.Error("the image differs after its way there and back")
-		}
-	}, harness.ThirdRelease)
-}

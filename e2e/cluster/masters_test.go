@@ -3,7 +3,6 @@
 package cluster_test
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -87,37 +86,4 @@ func TestSingleMastersAreNamed(t *testing.T) {
 	if shown := n.Must("status", "--all"); harness.Contains(shown, "survive") {
 		t.Error(shown)
 	}
-}
-
-// TestReleasedNodesKeepADefault lets the only upgraded node apply a default, and then kills that node.
-func TestReleasedNodesKeepADefault(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	c := harness.NewCluster(t, "east")
-	upgraded, released := c.Nodes[0], c.Nodes[1:]
-	for _, node := range released {
-		node.Binary = harness.SecondRelease.Program(t)
-	}
-	c.Start(c.Nodes...)
-	upgraded.Must("pool", "create", "vms")
-	if r := upgraded.Run("pool", "set", "vms", "--masters", "3", "--scrub-every", "7d"); r.Code != 0 || !harness.Contains(r.Stderr, "node n2 runs a version") {
-		t.Fatal(r)
-	}
-	var d api.Directory
-	for i := 0; d.Cluster == nil; i++ { // any node may answer, and a released one gives no default
-		if i == 50 {
-			t.Fatal("no directory gets the default")
-		}
-		d = harness.Query[api.Directory](upgraded, "dir", "create", fmt.Sprint("vms/d", i))
-	}
-	image := d.Name + "/disk"
-	upgraded.Must("image", "create", image, "--size", "1MiB")
-	c.Owner(image, c.Nodes...).Put(image, 0, harness.TextBlock("mixed"))
-	c.AwaitSynced(d.Name)
-	upgraded.Kill()
-	c.Owner(image, released...).DemandHolds(image, "mixed")
-	demandMasters(released[0], d.Name, 3)
-	released[0].Must("pool", "create", "more")
-	c.Start(upgraded)
-	c.AwaitSynced(d.Name)
 }

@@ -232,7 +232,7 @@ func TestParcelsOfRestores(t *testing.T) {
 func TestParcelInAMirroredPool(t *testing.T) {
 	p := newParcelSite(t)
 	east, west := p.up(), harness.NewSite(t, "west")
-	west.Binary = harness.ThirdRelease.Program(t)
+	west.Binary = harness.PreviousProgram(t)
 	west.Start()
 	harness.Peers(t, "vms", east, west)
 	command := p.pausedImport(parcelImage)
@@ -253,26 +253,6 @@ func TestParcelInAMirroredPool(t *testing.T) {
 	harness.AwaitLevel(t, east, west, "vms/followed")
 	p.demandAt(west, "vms/followed/disk")
 	p.demandWhole("vms/followed/disk", true)
-}
-
-func TestParcelsAndTheThirdRelease(t *testing.T) {
-	p := newParcelSite(t)
-	s, old := p.up(), harness.ThirdRelease.Program(t)
-	importBy := func(program, image string) {
-		if r := harness.RunProgram(t, program, nil, "image", "import", p.file, image, "--nats-url", s.URL(), "--timeout", "60s"); r.Code != 0 {
-			t.Fatal(r)
-		}
-		p.demandWhole(image, true)
-	}
-	importBy(old, "vms/old/disk")
-	s.Must("image", "import", p.file, parcelImage)
-	for _, n := range p.Nodes {
-		n.Terminate()
-		n.Binary = old
-		p.Start(n)
-		p.demandWhole(parcelImage, false)
-		importBy(harness.Program, "vms/"+n.Node()+"/disk")
-	}
 }
 
 // Each service has a key of its own there.
@@ -298,25 +278,17 @@ func TestParcelsOnExternalNATS(t *testing.T) {
 	demandJournaled(s, "vms/restored", false)
 }
 
-// Release 0.3.0 denies that key the requests about parcels.
 func TestParcelWithADriversKey(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "secret")
 	harness.RunCommand(t, nil, "access", "key", secret)
 	p := newParcelSite(t, "--auth", "--cluster-secret-file", secret)
 	for _, n := range p.Nodes {
-		n.Creds, n.Revoked = filepath.Join(n.Data(), "operator.nk"), []string{"parcel.begin"}
+		n.Creds = filepath.Join(n.Data(), "operator.nk")
 	}
 	s := p.up()
 	driver := s.Invite(t, "driver").Commands
 	driver.Must("image", "import", p.file, parcelImage)
 	p.demandWhole(parcelImage, false)
-	for _, n := range p.Nodes {
-		n.Terminate()
-		n.Binary = harness.ThirdRelease.Program(t)
-	}
-	p.Start(p.Nodes...)
-	driver.Must("image", "import", p.file, "vms/old/disk")
-	p.demandWhole("vms/old/disk", true)
 }
 
 func TestParcelOnFullDisks(t *testing.T) {

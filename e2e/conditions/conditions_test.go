@@ -159,7 +159,7 @@ func TestConditionOfADeadPrimary(t *testing.T) {
 	o.remedy(condition.ReplicaStalled, "site east", pasting("failover --force"))
 }
 
-// The notifier has only its own key, and a program of release 0.2.0 reads its events.
+// The notifier has only its own key, and the previous release reads its events.
 func TestConditionOfASiteWithoutPolicy(t *testing.T) {
 	t.Parallel()
 	monitorQuickly(t)
@@ -179,11 +179,11 @@ func TestConditionOfASiteWithoutPolicy(t *testing.T) {
 	o.expect(condition.MonitoringBlind, "policy")
 	o.remedy(condition.MonitoringBlind, "policy", byHand("start the policy service", func() { start("policy", "") }))
 
-	t.Run("0.2.0", func(t *testing.T) {
+	t.Run("previous release", func(t *testing.T) {
 		older := *s
-		older.T, older.Binary = t, harness.SecondRelease.Program(t)
+		older.T, older.Binary = t, harness.PreviousProgram(t)
 		if got := older.Lifecycle("condition_began"); len(got) == 0 || !harness.Contains(got[0], "policy: the site cannot be assessed") {
-			t.Errorf("release 0.2.0 reads %q", got)
+			t.Errorf("it reads %q", got)
 		}
 	})
 }

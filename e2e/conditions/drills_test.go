@@ -313,36 +313,6 @@ func forbiddenToDrills(site string, id events.DirectoryID) (subjects []string) {
 	return subjects
 }
 
-func TestDrillsBesideThirdRelease(t *testing.T) {
-	t.Parallel()
-	s := harness.StartSite(t, "west")
-	createDrillable(s)
-	d := newDrillSender(t, s)
-	clone := d.clone("vms/a")
-	d.end(2, "")
-
-	older := harness.NewSite(t, "west")
-	older.Binary = harness.ThirdRelease.Program(t)
-	node := older.Serve("older", "--node", "older", "--services", "replayer", "--nats-url", s.URL(), "--http", "")
-	node.AwaitReady(t)
-	harness.Await(t, harness.WaitTimeout, "a drill is refused", func() error {
-		err := api.DrillEnd.Do(t.Context(), d, api.DrillEndRequest{Plan: "other"})
-		return harness.Unless(err != nil && harness.Contains(err.Error(), "node older"), "%v", err)
-	})
-	node.Stop(t)
-
-	for _, binary := range []string{older.Binary, harness.Program} { // a roll-back skips the records, and keeps them
-		s.Terminate()
-		s.Binary = binary
-		s.Start()
-		s.Put("vms/a/disk", 0, harness.TextBlock("later"))
-	}
-	if got := harness.Query[drillStatus](s, "status").Drills; len(got) == 0 || !got[0].Last.Passed || len(got[0].Clones) != 1 {
-		t.Errorf("%+v", got)
-	}
-	newDrillSender(t, s).remove(clone)
-}
-
 func TestConditionsOfDrills(t *testing.T) {
 	t.Parallel()
 	monitorQuickly(t)

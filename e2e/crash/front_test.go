@@ -157,27 +157,6 @@ func TestFrontLogIsNotPassedOver(t *testing.T) {
 	}
 }
 
-// TestReleasedVersionStopsAtAFrontLog goes back to a version that would claim a tag in the place of answered writes.
-func TestReleasedVersionStopsAtAFrontLog(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	old := harness.FirstRelease.Program(t)
-	s := harness.StartSite(t, "east", "--front-log", "answers")
-	s.CreateImage("vms/prod/a", fmt.Sprint(killImageBytes))
-	l := shallow(harness.NewLoadOf(t, commits(), "vms/prod/a"))
-	killInFront(s, l, "vms/prod")
-	s.Binary, s.Flags = old, nil
-	s.Start()
-	harness.Await(t, harness.WaitTimeout, "the released version says why it does not open the directory", func() error {
-		return harness.Unless(harness.Contains(s.LastWords(), harness.RefusedFormat), "%s", s.LastWords())
-	})
-	harness.RefuseOpen(t, s, "vms/prod/a")
-	s.Kill()
-	s.Binary = ""
-	s.Start()
-	l.GoOn(s)
-}
-
 // TestOldFramesStayOutOfNewJournals has a journal reset, demoted and replaced by a resync, each time with a ring in use
 // just before and a kill just after.
 func TestOldFramesStayOutOfNewJournals(t *testing.T) {

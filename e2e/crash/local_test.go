@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
 	"tidemark/internal/harness/sitetest/tier"
@@ -157,57 +156,4 @@ func TestLocalPowerCut(t *testing.T) {
 		l.Work.Continue(v)
 	}
 	east.Stop()
-}
-
-// TestLocalWithReleasedVersion has a copy that does not understand the feature stand against it, from the end of a
-// chain too, and has one refused that comes later.
-func TestLocalWithReleasedVersion(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	east, west := harness.Pair(t)
-	north := harness.NewSite(t, "north")
-	north.Binary = harness.FirstRelease.Program(t)
-	north.Start()
-	harness.Peers(t, "vms", west, north)
-	for _, dir := range []string{"vms/chain", "vms/late"} {
-		east.CreateImage(dir+"/swap", "1MiB")
-		west.Must("mirror", "add", dir)
-		harness.AwaitLevel(t, east, west, dir)
-	}
-	west.CreateImage("vms/direct/swap", "1MiB")
-	for dir, primary := range map[string]*harness.Site{"vms/direct": west, "vms/chain": east} {
-		north.Must("mirror", "add", dir)
-		harness.AwaitLevel(t, primary, north, dir)
-	}
-	if r := west.Run("image", "feature", "enable", "vms/direct/swap", "local"); r.Code != 5 || !harness.Contains(r.Stderr, "north.north-1") {
-		t.Errorf("with an old follower: %v", r)
-	}
-	chain := events.PositionSubject(events.DirectoryID(east.IDOf("vms/chain")), "west.west-1")
-	positions, err := east.JetStream().Stream(t.Context(), events.StreamPositions)
-	if err != nil {
-		t.Fatal(err)
-	}
-	harness.Await(t, harness.WaitTimeout, "west speaks for its follower", func() error {
-		m, err := positions.GetLastMsgForSubject(t.Context(), chain)
-		if err != nil {
-			return err
-		}
-		return harness.Unless(!bytes.Contains(m.Data, []byte("reads")), "it says what it reads itself")
-	})
-	east.Refused(5, "busy", "image", "feature", "enable", "vms/chain/swap", "local")
-
-	east.Must("image", "feature", "enable", "vms/late/swap", "local")
-	harness.AwaitLevel(t, east, west, "vms/late")
-	north.Must("mirror", "add", "vms/late")
-	harness.Await(t, harness.WaitTimeout, "the old site is told why it cannot follow", func() error {
-		state, _ := north.MirrorNow("vms/late")
-		return harness.Unless(harness.Contains(state.Error, "does not understand: update it"), "%+v", state)
-	})
-
-	north.Terminate()
-	north.Binary = ""
-	north.Start()
-	east.MustUnless("understands", "image", "feature", "enable", "vms/chain/swap", "local")
-	harness.AwaitLevel(t, east, north, "vms/chain")
-	harness.AwaitLevel(t, east, north, "vms/late")
 }

@@ -77,27 +77,19 @@ func (d *badDay) demandChoice() {
 	}
 }
 
-func TestBadDayWithThirdRelease(t *testing.T) {
+func TestBadDayWithPreviousRelease(t *testing.T) {
 	badDayTest(t)
 	for i, name := range []string{"east", "west"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			d := newBadDay(t)
-			old := d.sites()[i]
-			old.Binary = harness.ThirdRelease.Program(t)
+			d.sites()[i].Binary = harness.PreviousProgram(t)
 			d.start(3).thereAndBack()
 			restartEast := d.loseEast()
-			if r := d.move(d.west, "failover", "vms", "--force"); !harness.Contains(r.Stdout, "0.3.0") {
-				t.Errorf("no word that east will return as a primary: %s", r)
-			}
+			d.move(d.west, "failover", "vms", "--force")
 			d.addGuest(d.west)
 			restartEast()
-			if old == d.east { // it cannot tell whether guests wrote after the promotion
-				d.demandChoice()
-				d.move(d.east, "failback", "vms", "--keep", "west")
-			} else {
-				d.move(d.east, "failback", "vms")
-			}
+			d.move(d.east, "failback", "vms")
 			d.demandAllBack()
 		})
 	}

@@ -117,48 +117,6 @@ func TestReplacedPrimaryLearnsOfItLater(t *testing.T) {
 	expectWrittenAfter(east, "vms/busy", api.WrittenYes)
 }
 
-// Release 0.3.0 ignores the record, and mirrors the claim that holds it.
-func TestReplacedPrimaryOfAnEarlierRelease(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	east, west := harness.NewSite(t, "east"), harness.StartSite(t, "west")
-	east.Binary = harness.ThirdRelease.Program(t)
-	east.Start()
-	harness.Peers(t, "vms", east, west)
-	harness.FollowAll(t, east, west, "vms/a")
-	east.Kill()
-	replacePrimary(west, "vms/a")
-	west.Put("vms/a/disk", 0, []byte("west"))
-	east.Start()
-	west.AwaitState("vms/a", "split_brain")
-	east.Must("mirror", "demote", "vms/a")
-	harness.AwaitLevel(t, west, east, "vms/a")
-	east.Terminate()
-	east.Start()
-	east.ExpectPrefix("vms/a/disk", "west")
-}
-
-// During an upgrade, policy may accept a record that the journal service does not write.
-func TestForcedFailOverAtAnOlderJournalService(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	east, west := harness.StartSite(t, "east"), harness.NewSite(t, "west")
-	west.Serve("log", "--services", "policy,notifier", "--nats-listen", west.NATS, "--http", west.HTTP).AwaitReady(t)
-	present := west.Binary
-	west.Binary = harness.ThirdRelease.Program(t)
-	west.Process = west.Serve("hosts", "--services", "journal,replayer", "--nats-url", west.URL(), "--nbd", "unix:"+west.Socket, "--http", "")
-	west.Process.AwaitReady(t)
-	west.Binary = present
-	harness.Peers(t, "vms", east, west)
-	harness.FollowAll(t, east, west, "vms/a")
-	west.Must("mirror", "set", "vms/a", "--synchronous", "--when-away", "wait")
-	east.Kill()
-	if r := west.Run("failover", "--force", "vms", "-o", "json"); r.Code != 0 || !harness.Contains(r.Stdout, "cannot record") {
-		t.Fatal(r)
-	}
-	west.Put("vms/a/disk", 0, []byte("west"))
-}
-
 // The round of the watch ends during the comparison, as it does for some of many directories on any link.
 func TestReplacedPrimariesAreComparedOverASlowLink(t *testing.T) {
 	tier.Long(t)

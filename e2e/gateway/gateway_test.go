@@ -148,12 +148,12 @@ func TestGatewayRequestTimesOut(t *testing.T) {
 	r.Site.DemandHolds(harness.GuestImage, "old", "next")
 }
 
-// TestGatewayWithReleasedReplica has the released version, which knows nothing of clients, follow what they write.
+// TestGatewayWithReleasedReplica has the previous release follow what clients write.
 func TestGatewayWithReleasedReplica(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	west := harness.NewSite(t, "west")
-	west.Binary = harness.FirstRelease.Program(t)
+	west.Binary = harness.PreviousProgram(t)
 	west.Start()
 	r := harness.NewRemote(t, "--cache", "writeback")
 	east := r.Site
@@ -162,9 +162,6 @@ func TestGatewayWithReleasedReplica(t *testing.T) {
 	east.CreateImage(loaded, "8MiB")
 	west.Must("mirror", "add", harness.GuestDirectory)
 	harness.AwaitLevel(t, east, west, harness.GuestDirectory)
-	if e := east.Refused(harness.ExitRefused, "busy", "image", "feature", "enable", loaded, events.FeatureShared); !harness.Contains(e.Message, "west") {
-		t.Errorf("the refusal does not name the copy: %s", e.Message)
-	}
 
 	l := harness.NewLoad(t, 8<<20, loaded)
 	l.Pace = harness.GuestPace

@@ -31,7 +31,7 @@ func TestGatewayNeverReturnsToAReplacedPrimary(t *testing.T) {
 func TestGatewayNeverReturnsToAReplacedPrimaryOfARelease(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	harness.EachReleaseSinceSecond(t, neverReturnsToAReplacedPrimary)
+	neverReturnsToAReplacedPrimary(t, harness.PreviousProgram(t))
 }
 
 func neverReturnsToAReplacedPrimary(t *testing.T, siteBinary string) {

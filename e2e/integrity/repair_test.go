@@ -130,11 +130,11 @@ func TestSitesRepairEachOther(t *testing.T) {
 	}
 }
 
-// TestRepairFromReleasedVersion takes blocks from a site that has no checksums, as a replica and as a primary.
+// TestRepairFromReleasedVersion takes blocks from a site of the previous release, as a replica and as a primary.
 func TestRepairFromReleasedVersion(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	old := harness.SecondRelease.Program(t)
+	old := harness.PreviousProgram(t)
 	east, _, want := guardedPair(t, "", old)
 	_, west, _ := guardedPair(t, old, "")
 	for _, s := range []*harness.Site{east, west} {

@@ -249,29 +249,6 @@ func TestCloneElsewhereKilledAtEachStep(t *testing.T) {
 	demandDigest(s, want, templateSnapshot)
 }
 
-// Release 0.2.0 refuses to make such a clone, and mirrors one.
-func TestCloneElsewhereAndTheSecondRelease(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	east, west := harness.StartSite(t, "east"), harness.NewSite(t, "west")
-	west.Binary = harness.SecondRelease.Program(t)
-	west.Start()
-	harness.Peers(t, "vms", east, west)
-	want := makeTemplate(east)
-	images := []string{"vms/web/shared", "vms/web/copied"}
-	for _, image := range images {
-		east.Must("clone", templateSnapshot, image, "--wait")
-	}
-	west.Must("mirror", "add", "vms/web")
-	harness.AwaitLevel(t, east, west, "vms/web")
-	demandDigest(west, want, images...)
-	west.Must("mirror", "add", templateDirectory)
-	r := harness.RunCommand(t, nil, "--nats-url", west.URL(), "clone", templateSnapshot, "vms/theirs/disk")
-	if r.Code == 0 || !harness.Contains(r.Stderr, "upgrade") {
-		t.Error(r)
-	}
-}
-
 // TestTemplateNumbers clones a template of 100 GiB into new directories. The time depends on the number of objects that
 // have data, and not on how much they have. So each of the 25,600 has one block in each of two layers.
 //

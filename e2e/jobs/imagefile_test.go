@@ -13,10 +13,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/tier"
 )
@@ -79,32 +77,6 @@ func TestImportAndExportSurviveATakeOver(t *testing.T) {
 		if left := harness.Query[[]any](c.But(owner)[0], list, "list", "vms/db"); len(left) > 0 {
 			t.Errorf("%s list shows %v: %s", list, left, messages)
 		}
-	}
-}
-
-// A cluster is upgraded node by node, so a new command can meet an owner of release 0.2.0.
-func TestImportAndExportAtTheSecondRelease(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	s := harness.NewSite(t, "east")
-	s.Binary = harness.SecondRelease.Program(t)
-	s.Start()
-	s.CreateImage("vms/db/other", "1MiB")
-	s.Must("snap", "create", "vms/db/other@kept")
-	if r := harness.RunCommand(t, []byte("a disk"), "image", "import", "-", "vms/db/disk", "--nats-url", s.URL(), "--timeout", harness.WaitTimeout.String()); r.Code != 0 {
-		t.Fatal(r)
-	}
-	conn, got := s.Dial("vms/db/disk"), make([]byte, 512)
-	if err := conn.ReadAt(t.Context(), got, 0); err != nil || conn.Size() != 512 || !bytes.HasPrefix(got, []byte("a disk\x00")) {
-		t.Errorf("the image has %d bytes, and begins with %.10q: %v", conn.Size(), got, err)
-	}
-	sitetest.SetTimeouts(t, func(to *program.Timeouts) { to.Settle = time.Millisecond })
-	r := harness.RunCommand(t, nil, "image", "export", "vms/db/disk", "-", "--nats-url", s.URL(), "--timeout", harness.WaitTimeout.String())
-	if r.Code != harness.ExitRefused || !strings.Contains(r.Stderr, "only over NBD") {
-		t.Error(r)
-	}
-	if snapshots := harness.Query[[]any](s, "snap", "list", "vms/db"); len(snapshots) != 1 {
-		t.Errorf("the snapshots are %v", snapshots)
 	}
 }
 

@@ -19,7 +19,7 @@ import (
 //	TIDEMARK_NUMBERS=1 go test -tags medium -run TestLinkNumbers -timeout 1h -v ./e2e/mirror
 func TestLinkNumbers(t *testing.T) {
 	harness.NumbersRounds(t)
-	old := harness.FirstRelease.Program(t)
+	old := harness.PreviousProgram(t)
 	for _, line := range []faultlink.Speed{
 		{Rate: 256 * faultlink.Kbit, RoundTrip: time.Second},
 		{Rate: 512 * faultlink.Kbit, RoundTrip: 100 * time.Millisecond},

@@ -14,11 +14,10 @@ import (
 	"tidemark/internal/harness/sitetest/tier"
 )
 
-// A peer of release 0.4.0 knows no cap, and keeps to it.
 func TestCapOfAReleasedPeer(t *testing.T) {
 	tier.Long(t)
 	const size, least = 4 << 20, 6 * time.Second
-	east, west, link := slowPairOf(t, harness.FourthRelease.Program(t))
+	east, west, link := slowPairOf(t, harness.PreviousProgram(t))
 	east.CreateImage("vms/db/disk", "16MiB")
 	east.Put("vms/db/disk", 0, harness.Fresh(t, size))
 	west.Must("mirror", "peer", "set", "vms", "east", "--bandwidth", "512K")

@@ -18,11 +18,11 @@ import (
 	"tidemark/internal/harness/sitetest/tier"
 )
 
-// Today's source interleaves the messages of its directories, and that of release 0.5.0 does not. Each is followed by the other.
+// A source interleaves the messages of its directories.
 func TestBacklogsCrossBetweenReleases(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	old := harness.FifthRelease.Program(t)
+	old := harness.PreviousProgram(t)
 	for name, binaries := range map[string][2]string{"to the release": {"", old}, "from the release": {old, ""}} {
 		t.Run(name, func(t *testing.T) {
 			east, west, line := slowPairOfBoth(t, binaries[0], binaries[1])
@@ -62,7 +62,7 @@ func followed(t *testing.T, east, west *harness.Site, n int) (dirs []string) {
 //	TIDEMARK_NUMBERS=1 go test -tags medium -run TestSharedLinkNumbers -v ./e2e/mirror
 func TestSharedLinkNumbers(t *testing.T) {
 	harness.NumbersRounds(t)
-	for _, program := range [][2]string{{"today", ""}, {"0.5.0", harness.FifthRelease.Program(t)}} {
+	for _, program := range [][2]string{{"today", ""}, {"previous release", harness.PreviousProgram(t)}} {
 		for _, mbit := range []int{16, 100} {
 			for _, capped := range []bool{false, true} {
 				t.Run(fmt.Sprintf("%s, %d Mbit, capped %t", program[0], mbit, capped), func(t *testing.T) {
@@ -136,7 +136,7 @@ func writeLightly(ctx context.Context, t *testing.T, east, west *harness.Site, i
 	return lag, flush
 }
 
-// TestFastLinkNumbers compares with release 0.5.0 how fast a replica catches up over loopback:
+// TestFastLinkNumbers compares with the previous release how fast a replica catches up over loopback:
 //
 //	TIDEMARK_NUMBERS=5 go test -tags medium -run TestFastLinkNumbers -v ./e2e/mirror
 func TestFastLinkNumbers(t *testing.T) {
@@ -144,7 +144,7 @@ func TestFastLinkNumbers(t *testing.T) {
 	const directories, each = 4, 128 << 20
 	rounds, data := harness.NumbersRounds(t), harness.Fresh(t, 16<<20)
 	var catchUp [2]func() float64
-	for i, program := range []string{"", harness.FifthRelease.Program(t)} {
+	for i, program := range []string{"", harness.PreviousProgram(t)} {
 		east, west := harness.NewSite(t, "east"), harness.NewSite(t, "west")
 		for _, site := range []*harness.Site{east, west} {
 			site.Binary = program

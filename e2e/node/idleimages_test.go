@@ -32,34 +32,31 @@ func layerFiles(s *harness.Site) int {
 	return len(files)
 }
 
-// A release before 0.3.0 lists no empty layers, and asks for the objects of each.
 func TestEmptyLayersAreMirroredWithAReleasedVersion(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	harness.EachRelease(t, func(t *testing.T, old string) {
-		current, older := harness.MixedPair(t, old)
-		for dir, sites := range map[string][2]*harness.Site{"vms/out": {current, older}, "vms/in": {older, current}} {
-			source, follower, written, idle := sites[0], sites[1], dir+"/written", dir+"/idle"
-			source.CreateImage(written, "1MiB")
-			source.CreateImage(idle, "1MiB")
-			source.Must("snap", "create", written+"@before")
-			source.Put(written, 0, harness.Incompressible(harness.NumbersBlock))
-			source.Must("snap", "create", written+"@after")
-			follower.Must("mirror", "add", dir)
-			harness.AwaitLevel(t, source, follower, dir)
-			current.AwaitLayers(dir, 1)
-			source.Put(idle, 100, []byte("its first write"))
-			harness.AwaitLevel(t, source, follower, dir)
-			harness.SameContent(t, source, follower, written, written+"@before", written+"@after", idle)
-		}
-	})
+	current, older := harness.MixedPair(t)
+	for dir, sites := range map[string][2]*harness.Site{"vms/out": {current, older}, "vms/in": {older, current}} {
+		source, follower, written, idle := sites[0], sites[1], dir+"/written", dir+"/idle"
+		source.CreateImage(written, "1MiB")
+		source.CreateImage(idle, "1MiB")
+		source.Must("snap", "create", written+"@before")
+		source.Put(written, 0, harness.Incompressible(harness.NumbersBlock))
+		source.Must("snap", "create", written+"@after")
+		follower.Must("mirror", "add", dir)
+		harness.AwaitLevel(t, source, follower, dir)
+		current.AwaitLayers(dir, 1)
+		source.Put(idle, 100, []byte("its first write"))
+		harness.AwaitLevel(t, source, follower, dir)
+		harness.SameContent(t, source, follower, written, written+"@before", written+"@after", idle)
+	}
 }
 
-// TestIdleImagesNumbers measures what 64 marks of idle images cost, with release 0.2.0 and with this version. Runs only
+// TestIdleImagesNumbers measures what 64 marks of idle images cost, with the previous release and with this version. Runs only
 // with TIDEMARK_NUMBERS, which is the number of images.
 func TestIdleImagesNumbers(t *testing.T) {
 	count := harness.NumbersRounds(t)
-	t.Run("released", func(t *testing.T) { measureIdleImages(t, harness.SecondRelease.Program(t), count) })
+	t.Run("released", func(t *testing.T) { measureIdleImages(t, harness.PreviousProgram(t), count) })
 	t.Run("current", func(t *testing.T) { measureIdleImages(t, harness.Program, count) })
 }
 

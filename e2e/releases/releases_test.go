@@ -11,15 +11,12 @@ import (
 	"tidemark/internal/harness/sitetest/tier"
 )
 
-// TestMirrorWithReleasedVersion mirrors between a site of each release and one of the
+// TestMirrorWithReleasedVersion mirrors between a site of the previous release and one of the
 // program under test, whichever has the directory first: sites are never updated at one moment.
 func TestMirrorWithReleasedVersion(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	harness.EachRelease(t, mirrorWith)
-}
-
-func mirrorWith(t *testing.T, old string) {
+	old := harness.PreviousProgram(t)
 	for name, c := range map[string]struct {
 		east, west string // the binary of each; empty: that under test
 		flags      []string
@@ -89,10 +86,7 @@ func liveTogether(t *testing.T, east, west *harness.Site) {
 func TestGatewayWithReleasedVersion(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	harness.EachReleaseSinceSecond(t, gatewayWith)
-}
-
-func gatewayWith(t *testing.T, old string) {
+	old := harness.PreviousProgram(t)
 	for name, c := range map[string]struct{ site, gateway, cache string }{
 		"old site":               {site: old, cache: "none"},
 		"old site, writeback":    {site: old, cache: "writeback"},
@@ -128,52 +122,30 @@ func gatewayWith(t *testing.T, old string) {
 	}
 }
 
-// Release 0.2.0 knows no hand-over, and must not show its guest what the next writer has written.
-func TestHandOverFailsTheGuestOfAReleasedGateway(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	s := harness.NewSite(t, "east")
-	s.Start()
-	s.CreateImage(harness.GuestImage, "8MiB")
-	first, second := &harness.Remote{Gateway: harness.NewGateway(t, []string{s.URL()})}, &harness.Remote{Gateway: harness.StartGateway(t, []string{s.URL()})}
-	first.Binary = harness.SecondRelease.Program(t)
-	first.Start()
-	first.Conn, second.Conn = first.Dial(harness.GuestImage), second.Dial(harness.GuestImage)
-	defer harness.HangUp(first.Conn)
-	defer harness.HangUp(second.Conn)
-	first.AwaitWrite(0, "1")
-	s.Must("client", "hand-over", harness.GuestImage)
-	second.AwaitWrite(0, "2")
-	harness.DemandEIO(t, first.Conn)
-}
-
 // TestRollingUpgradeFromRelease replaces a release at one node after the other, under a writer.
 func TestRollingUpgradeFromRelease(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	harness.EachReleaseSinceSecond(t, func(t *testing.T, old string) {
-		c := harness.NewCluster(t, "east")
-		for _, node := range c.Nodes {
-			node.Binary = old
-		}
-		l := c.StartWithImage()
-		upgradeNodeByNode(c, l)
-		c.Nodes[0].ScrubFinds(harness.ClusterDirectory, 0)
-		for _, node := range c.Nodes {
-			l.DemandComplete(node)
-		}
-	})
+	old := harness.PreviousProgram(t)
+	c := harness.NewCluster(t, "east")
+	for _, node := range c.Nodes {
+		node.Binary = old
+	}
+	l := c.StartWithImage()
+	upgradeNodeByNode(c, l)
+	c.Nodes[0].ScrubFinds(harness.ClusterDirectory, 0)
+	for _, node := range c.Nodes {
+		l.DemandComplete(node)
+	}
 }
 
 // An upgrade can be taken back node by node, under a writer, and then be made again.
 func TestRollingBackToRelease(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	harness.WithReleases(t, func(t *testing.T, old string) {
-		c, l := harness.ThreeMasters(t)
-		for _, binary := range []string{old, harness.Program} {
-			replaceNodeByNode(c, l, binary)
-			c.Nodes[0].ScrubFinds(harness.ClusterDirectory, 0)
-		}
-	}, harness.ThirdRelease, harness.FourthRelease, harness.FifthRelease, harness.SixthRelease)
+	c, l := harness.ThreeMasters(t)
+	for _, binary := range []string{harness.PreviousProgram(t), harness.Program} {
+		replaceNodeByNode(c, l, binary)
+		c.Nodes[0].ScrubFinds(harness.ClusterDirectory, 0)
+	}
 }
