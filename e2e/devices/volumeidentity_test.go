@@ -248,7 +248,7 @@ func TestAClonedVolumeSurvivesItsNodeFromTheFirstWrite(t *testing.T) {
 	v.is("", waiting.Unsubscribe())
 	first := v.site.DirectoryID("v/volumes/clone")
 	v.create("clone", "from="+string(source))
-	d := harness.Inquire(v.site, "", api.DirectoryResolve, events.DirectoryName{Pool: "v", Path: "/volumes/clone"})
+	d := harness.Inquire(v.site, "", api.HostRequest[events.DirectoryName, api.Directory](api.DirectoryResolve), events.DirectoryName{Pool: "v", Path: "/volumes/clone"})
 	if d.ID != first || !d.Cluster.Healthy() {
 		t.Fatalf("the volume was begun in %s, and is handed out in %s with %+v", first, d.ID, d.Cluster)
 	}

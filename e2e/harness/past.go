@@ -30,7 +30,7 @@ func (s *Site) Begin(args ...string) *Process {
 }
 
 // Inquire asks a site over NATS, which is far cheaper than a command, until it answers.
-func Inquire[Body, T any](s *Site, id events.DirectoryID, request Caller[Body, T], body Body) (reply T) {
+func Inquire[Body, T any](s *Site, id events.DirectoryID, request api.HostRequest[Body, T], body Body) (reply T) {
 	s.T.Helper()
 	options := []nats.Option{nats.Timeout(WaitTimeout)}
 	if s.CA != "" { // it requires keys too
@@ -57,7 +57,7 @@ func Inquire[Body, T any](s *Site, id events.DirectoryID, request Caller[Body, T
 func (s *Site) DirectoryID(dir string) events.DirectoryID {
 	s.T.Helper()
 	pool, path, _ := strings.Cut(dir, "/")
-	return Inquire(s, "", api.DirectoryResolve, events.DirectoryName{Pool: pool, Path: "/" + path}).ID
+	return Inquire(s, "", api.HostRequest[events.DirectoryName, api.Directory](api.DirectoryResolve), events.DirectoryName{Pool: pool, Path: "/" + path}).ID
 }
 
 // Catalogue is CatalogueOf without a process for each question, for images that have one name.
@@ -162,10 +162,4 @@ func DemandSame(primary, replica *Site, dir string, want Catalogue) {
 	primary.DemandCatalogue(dir, want)
 	replica.DemandCatalogue(dir, want)
 	replica.Must("mirror", "verify", dir)
-}
-
-// Caller is a request to a site or to a host.
-type Caller[Body, Reply any] interface {
-	api.Declaration
-	Call(context.Context, api.Target, Body) (Reply, error)
 }

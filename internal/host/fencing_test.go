@@ -209,7 +209,8 @@ func TestEachSeatAnswersForItself(t *testing.T) {
 	}
 	for range 20 { // a shared subject goes to any of them
 		for subject, node := range subjects {
-			if got, err := rpc.Call[api.Status](t.Context(), at.Bus.Conn(), subject, api.Nothing{}, rpc.Options{}); err != nil || got.Node != node {
+			var got api.Status
+			if err := rpc.Call(t.Context(), at.Bus.Conn(), subject, api.Nothing{}, &got, rpc.Options{}); err != nil || got.Node != node {
 				t.Fatalf("%s was answered by %q: %v", subject, got.Node, err)
 			}
 		}

@@ -69,6 +69,8 @@ var declared []Spec
 func All() []Spec { return slices.Clone(declared) }
 
 // declare adds the traits to a request's specification, registers the request for [All], and returns the specification.
+//
+//go:noinline
 func declare(s Spec, traits []Trait) Spec {
 	for _, t := range traits {
 		s.traits |= t
@@ -79,8 +81,8 @@ func declare(s Spec, traits []Trait) Spec {
 
 // Request is a request with a Body that one service answers with a Reply.
 //
-// Each package that names a request compiles all of its methods, promoted ones too, four times. So the methods are few
-// and short, [HostRequest] does not embed this type, and what only some requests need is a function.
+// Its methods have type parameters of their own, so that they are compiled only where they are called. Any other method
+// is compiled four times for each request, in each package that names the request, which doubles the time of a build.
 type Request[Body, Reply any] struct{ Spec }
 
 // ofSite declares a request to a service of the site.
@@ -89,32 +91,32 @@ func ofSite[Body, Reply any](name string, exchange rpc.Exchange, traits ...Trait
 }
 
 // At returns the request for one pool, repository or node: names replace the wildcards of its subject, in order.
-func (r Request[Body, Reply]) At(names ...string) Request[Body, Reply] {
+func (r Request[Body, Reply]) At[Name ~string](names ...Name) Request[Body, Reply] {
 	for _, name := range names {
-		r.Name = strings.Replace(r.Name, "*", events.Token(name), 1)
+		r.Name = strings.Replace(r.Name, "*", events.Token(string(name)), 1)
 	}
 	return r
 }
 
 // Call sends the request and returns its reply. The errors are those of [rpc.Call], as the target explains them.
-func (r Request[Body, Reply]) Call(ctx context.Context, to Target, body Body) (Reply, error) {
-	return callTarget[Reply](ctx, to, r.Spec, body)
+func (r Request[Body, Reply]) Call[T Target](ctx context.Context, to T, body Body) (reply Reply, err error) {
+	err = callTarget(ctx, to, r.Spec, body, &reply)
+	return reply, err
 }
 
 // Do is [Request.Call] for a caller that does not need the reply.
-func (r Request[Body, Reply]) Do(ctx context.Context, to Target, body Body) error {
-	_, err := callTarget[Reply](ctx, to, r.Spec, body)
-	return err
+func (r Request[Body, Reply]) Do[T Target](ctx context.Context, to T, body Body) error {
+	return callTarget(ctx, to, r.Spec, body, new(Reply))
 }
 
 // Handle returns a handler that answers the request with f.
-func (r Request[Body, Reply]) Handle(f func(context.Context, Body) (Reply, error)) rpc.Handler {
-	return handle(r.Name, r.Exchange, f)
+func (r Request[Body, Reply]) Handle[F ~func(context.Context, Body) (Reply, error)](f F) rpc.Handler {
+	return handle(r.Spec, "", f)
 }
 
 // HandleLong is [Request.Handle] for a function that reports its progress.
-func (r Request[Body, Reply]) HandleLong(f func(context.Context, Body, func(rpc.Progress)) (Reply, error)) rpc.Handler {
-	return rpc.OnLong(r.Name, f)
+func (r Request[Body, Reply]) HandleLong[F ~func(context.Context, Body, func(rpc.Progress)) (Reply, error)](f F) rpc.Handler {
+	return handle(r.Spec, "", f)
 }
 
 // HandleShared is [Request.Handle] for a peer's request about any pool; see [rpc.OnShared].
@@ -124,22 +126,35 @@ func HandleShared[Body, Reply any](
 	return rpc.OnShared(r.Name, pool, f)
 }
 
-// callTarget sends the request s with a body to a target, and returns the reply. The target chooses the connection and
-// the subject, and may call send more than once.
-func callTarget[Reply any](ctx context.Context, to Target, s Spec, body any) (reply Reply, err error) {
-	send := func(ctx context.Context, nc *nats.Conn, subject string, o rpc.Options) (err error) {
-		reply, err = rpc.Call[Reply](ctx, nc, subject, body, o)
-		return err
+// callTarget sends the request s with a body to a target, and stores the reply. The target chooses the connection and the
+// subject, and may send the request more than once.
+//
+//go:noinline
+func callTarget(ctx context.Context, to Target, s Spec, body, reply any) error {
+	send := func(ctx context.Context, nc *nats.Conn, subject string, o rpc.Options) error {
+		return rpc.Call(ctx, nc, subject, body, reply, o)
 	}
-	err = to.Send(ctx, Call{Request: s, Exchange: s.Exchange, send: send})
-	return reply, err
+	return to.Send(ctx, Call{Request: s, Exchange: s.Exchange, send: send})
 }
 
-func handle[Body, Reply any](subject string, exchange rpc.Exchange, f func(context.Context, Body) (Reply, error)) rpc.Handler {
-	if exchange == rpc.Long {
-		return rpc.OnLong(subject, func(ctx context.Context, body Body, _ func(rpc.Progress)) (Reply, error) { return f(ctx, body) })
+// handle returns the handler of a request with the exchange of s. id is empty for a request to the site.
+//
+//go:noinline
+func handle(s Spec, id events.DirectoryID, f any) rpc.Handler {
+	subject := s.Name
+	if s.OfHost {
+		subject = HostSubject(id, s)
 	}
-	return rpc.On(subject, f)
+	switch s.Exchange {
+	case rpc.Long:
+		return rpc.OnLong(subject, f)
+	case rpc.Paced:
+		return rpc.OnSeries(subject, f)
+	case rpc.Each:
+		return rpc.OnEach(subject, f)
+	default:
+		return rpc.On(subject, f)
+	}
 }
 
 // HostRequest is a request to the host of a directory. Its [Target] names the directory.
@@ -158,26 +173,24 @@ func Retyped[Body, Reply any](d Declaration) HostRequest[Body, Reply] {
 }
 
 // Call is [Request.Call].
-func (r HostRequest[Body, Reply]) Call(ctx context.Context, to Target, body Body) (Reply, error) {
-	return callTarget[Reply](ctx, to, r.Spec, body)
+func (r HostRequest[Body, Reply]) Call[T Target](ctx context.Context, to T, body Body) (reply Reply, err error) {
+	err = callTarget(ctx, to, r.Spec, body, &reply)
+	return reply, err
 }
 
 // Do is [Request.Do].
-func (r HostRequest[Body, Reply]) Do(ctx context.Context, to Target, body Body) error {
-	_, err := callTarget[Reply](ctx, to, r.Spec, body)
-	return err
+func (r HostRequest[Body, Reply]) Do[T Target](ctx context.Context, to T, body Body) error {
+	return callTarget(ctx, to, r.Spec, body, new(Reply))
 }
 
 // Handle is [Request.Handle] for one directory.
-func (r HostRequest[Body, Reply]) Handle(id events.DirectoryID, f func(context.Context, Body) (Reply, error)) rpc.Handler {
-	return handle(HostSubject(id, r.Spec), r.Exchange, f)
+func (r HostRequest[Body, Reply]) Handle[F ~func(context.Context, Body) (Reply, error)](id events.DirectoryID, f F) rpc.Handler {
+	return handle(r.Spec, id, f)
 }
 
 // HandleLong is [Request.HandleLong] for one directory.
-func (r HostRequest[Body, Reply]) HandleLong(
-	id events.DirectoryID, f func(context.Context, Body, func(rpc.Progress)) (Reply, error),
-) rpc.Handler {
-	return rpc.OnLong(HostSubject(id, r.Spec), f)
+func (r HostRequest[Body, Reply]) HandleLong[F ~func(context.Context, Body, func(rpc.Progress)) (Reply, error)](id events.DirectoryID, f F) rpc.Handler {
+	return handle(r.Spec, id, f)
 }
 
 // Amend makes the request's handler among handlers edit its reply; see [rpc.Amended].
@@ -201,7 +214,7 @@ func (r SeriesRequest[Body]) Open(to Route, body Body) (*rpc.Series, error) {
 func (r SeriesRequest[Body]) Handle(
 	id events.DirectoryID, f func(ctx context.Context, body Body, send func([]byte) error) error,
 ) rpc.Handler {
-	return rpc.OnSeries(HostSubject(id, r.Spec), f)
+	return handle(r.Spec, id, f)
 }
 
 // EachRequest is a request that each process which serves it answers.
@@ -217,6 +230,6 @@ func (r EachRequest[Body, Reply]) Call(ctx context.Context, nc *nats.Conn, body 
 }
 
 // Handle returns a handler that gives this process's answer with f.
-func (r EachRequest[Body, Reply]) Handle(f func(context.Context, Body) (Reply, error)) rpc.Handler {
-	return rpc.OnEach(r.Name, f)
+func (r EachRequest[Body, Reply]) Handle[F ~func(context.Context, Body) (Reply, error)](f F) rpc.Handler {
+	return handle(r.Spec, "", f)
 }

@@ -224,17 +224,22 @@ func TestTaken(t *testing.T) {
 }
 
 func callPlain[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
-	return rpc.Call[Reply](ctx, nc, subject, request, rpc.Options{Exchange: rpc.Plain})
+	return call[Reply](ctx, nc, subject, request, rpc.Options{Exchange: rpc.Plain})
 }
 
 func callQuery[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
-	return rpc.Call[Reply](ctx, nc, subject, request, rpc.Options{Exchange: rpc.Query})
+	return call[Reply](ctx, nc, subject, request, rpc.Options{Exchange: rpc.Query})
 }
 
 func callTaken[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
-	return rpc.Call[Reply](ctx, nc, subject, request, rpc.Options{Exchange: rpc.Taken})
+	return call[Reply](ctx, nc, subject, request, rpc.Options{Exchange: rpc.Taken})
 }
 
 func callLong[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any, silence time.Duration, onProgress func(rpc.Progress)) (Reply, error) {
-	return rpc.Call[Reply](ctx, nc, subject, request, rpc.Options{Exchange: rpc.Long, Silence: silence, OnProgress: onProgress})
+	return call[Reply](ctx, nc, subject, request, rpc.Options{Exchange: rpc.Long, Silence: silence, OnProgress: onProgress})
+}
+
+func call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any, o rpc.Options) (reply Reply, err error) {
+	err = rpc.Call(ctx, nc, subject, request, &reply, o)
+	return reply, err
 }

@@ -40,7 +40,7 @@ func TestDetoursAroundAnIsolatedServer(t *testing.T) {
 	}
 	defer stop()
 	ask := func() error {
-		_, err := rpc.Call[string](t.Context(), nc, "question", struct{}{}, rpc.Options{Exchange: rpc.Taken})
+		_, err := call[string](t.Context(), nc, "question", struct{}{}, rpc.Options{Exchange: rpc.Taken})
 		return err
 	}
 	var others []*detour.Conn

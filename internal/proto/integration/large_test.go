@@ -8,8 +8,6 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/nats-io/nats.go"
-
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
@@ -38,9 +36,9 @@ func TestEveryCallTakesALongList(t *testing.T) {
 	}
 	got, err = callPlain[[]string](within(t), nc, "test.list", api.Nothing{})
 	check("plain", got, err)
-	got, err = rpc.Call[[]string](within(t), nc, "test.list", api.Nothing{}, rpc.Options{Exchange: rpc.Query, Direct: true})
+	got, err = call[[]string](within(t), nc, "test.list", api.Nothing{}, rpc.Options{Exchange: rpc.Query, Direct: true})
 	check("direct", got, err)
-	got, err = rpc.Call[[]string](within(t), nc, "test.list", api.Nothing{}, rpc.Options{Header: rpc.FollowerHeader(t.Context(), events.RevisionNewest)})
+	got, err = call[[]string](within(t), nc, "test.list", api.Nothing{}, rpc.Options{Header: rpc.FollowerHeader(t.Context(), events.RevisionNewest)})
 	check("follower", got, err)
 	if reads.Load() != int64(events.RevisionNewest) {
 		t.Error("the second request lacks the follower's header")
@@ -48,16 +46,15 @@ func TestEveryCallTakesALongList(t *testing.T) {
 }
 
 func TestWireAsksAgainForParts(t *testing.T) {
-	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
-		service := play(t, nc, subject)
-		wait := calling(t, func(ctx context.Context) (string, error) { return callPlain[string](ctx, nc, subject, api.Nothing{}) })
-		refusal := `{"error":{"code":"internal","message":"the answer to %s is too large: nats: maximum payload exceeded"}}`
-		service.send(service.expect(word("{}")), word(fmt.Sprintf(refusal, subject)))
-		inbox := service.expectRequest("parts")
-		service.send(inbox, f.frame("part", doneAnswer[:5], "m*"))
-		service.send(inbox, f.frame("end", doneAnswer[5:], "e*"))
-		wait()
-	})
+	nc, subject := onWire(t)
+	service := play(t, nc, subject)
+	wait := calling(t, func(ctx context.Context) (string, error) { return callPlain[string](ctx, nc, subject, api.Nothing{}) })
+	refusal := `{"error":{"code":"internal","message":"the answer to %s is too large: nats: maximum payload exceeded","reason":"too_large"}}`
+	service.send(service.expectRequest(), word(fmt.Sprintf(refusal, subject)))
+	inbox := service.expectRequest("parts")
+	service.send(inbox, frame("part", doneAnswer[:5]))
+	service.send(inbox, frame("end", doneAnswer[5:]))
+	wait()
 }
 
 func TestOtherFailuresAreNotRepeated(t *testing.T) {

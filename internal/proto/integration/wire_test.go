@@ -2,6 +2,7 @@ package integration_test
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
@@ -17,49 +19,23 @@ import (
 
 // These tests play one end of a request by hand, byte for byte, against the package's other end.
 
-// form is a way to put the exchange on the wire.
-type form string
-
-const (
-	firstRelease form = "first release"
-	announced    form = "announced"
-)
-
-// inBothForms runs a test once for each form, with a subject of its own.
-func inBothForms(t *testing.T, test func(t *testing.T, f form, nc *nats.Conn, subject string)) {
+func onWire(t *testing.T) (nc *nats.Conn, subject string) {
 	t.Parallel()
-	nc := conn(t)
-	for _, f := range []form{firstRelease, announced} {
-		t.Run(string(f), func(t *testing.T) {
-			t.Parallel()
-			test(t, f, nc, "test."+string(f[:1]))
-		})
-	}
+	return conn(t), "test.wire"
 }
 
-// header returns the header of a request with terms.
-func (f form) header(terms ...string) nats.Header {
-	old := map[string]string{"take": "Tidemark-Take", "progress": "Tidemark-Progress", "parts": "Tidemark-Parts", "paced": "Tidemark-Paced"}
+// header returns the header of a request with options.
+func header(options ...string) nats.Header {
 	header := nats.Header{}
-	for _, term := range terms {
-		if f == announced {
-			header.Add("Tidemark-Exchange", term)
-		} else {
-			header.Set(old[term], "yes")
-		}
+	for _, option := range options {
+		header.Add("Tidemark-Exchange", option)
 	}
 	return header
 }
 
-// frame returns a message of a response. The first release has its data in place of the * of old.
-func (f form) frame(kind, data, old string) *nats.Msg {
-	switch {
-	case f == announced:
-		return &nats.Msg{Header: nats.Header{"Tidemark-Frame": {kind}}, Data: []byte(data)}
-	case kind == "returned":
-		return &nats.Msg{Header: nats.Header{"Tidemark-Take": {data}}}
-	}
-	return &nats.Msg{Data: []byte(strings.Replace(old, "*", data, 1))}
+// frame returns a message of a response.
+func frame(kind, data string) *nats.Msg {
+	return &nats.Msg{Header: nats.Header{"Tidemark-Frame": {kind}}, Data: []byte(data)}
 }
 
 // player is an end that is played by hand.
@@ -120,12 +96,11 @@ func (p player) expect(want *nats.Msg, repeated ...*nats.Msg) string {
 	}
 }
 
-// expectRequest expects terms in both forms.
-func (p player) expectRequest(terms ...string) (inbox string) {
+func (p player) expectRequest(options ...string) (inbox string) {
 	p.t.Helper()
-	header := firstRelease.header(terms...)
-	maps.Copy(header, announced.header(terms...))
-	return p.expect(&nats.Msg{Header: header, Data: []byte("{}")})
+	want := header(options...)
+	want.Set("Tidemark-Level", fmt.Sprint(events.LevelNewest))
+	return p.expect(&nats.Msg{Header: want, Data: []byte("{}")})
 }
 
 // expectNothing checks that nothing else was sent to the player over its connection.
@@ -162,7 +137,7 @@ func TestWireOfPlainRequests(t *testing.T) {
 	nc := conn(t)
 	serve(t, nc, rpc.On("test.served", func(context.Context, api.Nothing) (string, error) { return "done", nil }))
 	playCaller(t, nc, "test.served", nil).expect(word(doneAnswer))
-	playCaller(t, nc, "test.served", announced.header("unknown")).expect(announced.frame("end", doneAnswer, ""))
+	playCaller(t, nc, "test.served", header("unknown")).expect(frame("end", doneAnswer))
 
 	service := play(t, nc, "test.played")
 	wait := calling(t, func(ctx context.Context) (string, error) {
@@ -171,7 +146,7 @@ func TestWireOfPlainRequests(t *testing.T) {
 	service.send(service.expectRequest(), word(doneAnswer))
 	wait()
 
-	// A service may ignore all terms.
+	// A service may ignore all options.
 	wait = calling(t, func(ctx context.Context) (string, error) {
 		return callQuery[string](ctx, nc, "test.played", api.Nothing{})
 	})
@@ -180,145 +155,136 @@ func TestWireOfPlainRequests(t *testing.T) {
 }
 
 func TestWireServesParts(t *testing.T) {
-	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
-		const partBytes = 512 << 10
-		text := strings.Repeat("m", partBytes)
-		whole := `{"reply":"` + text + `"}`
-		serve(t, nc, rpc.On(subject, func(context.Context, api.Nothing) (string, error) { return text, nil }))
-		caller := playCaller(t, nc, subject, f.header("take", "parts"))
-		caller.send(caller.expect(f.frame("taken", "", "")), word(""))
-		if pace := caller.expect(f.frame("part", whole[:partBytes], "m*")) + caller.expect(f.frame("end", whole[partBytes:], "e*")); pace != "" {
-			t.Errorf("the answer has a reply subject: %s", pace)
-		}
-		caller = playCaller(t, nc, subject, f.header("take"))
-		caller.send(caller.expect(f.frame("taken", "", "")), word(""))
-		caller.expect(f.frame("end", whole, "*"))
-	})
+	nc, subject := onWire(t)
+	const partBytes = 512 << 10
+	text := strings.Repeat("m", partBytes)
+	whole := `{"reply":"` + text + `"}`
+	serve(t, nc, rpc.On(subject, func(context.Context, api.Nothing) (string, error) { return text, nil }))
+	caller := playCaller(t, nc, subject, header("take", "parts"))
+	caller.send(caller.expect(frame("taken", "")), word(""))
+	if pace := caller.expect(frame("part", whole[:partBytes])) + caller.expect(frame("end", whole[partBytes:])); pace != "" {
+		t.Errorf("the answer has a reply subject: %s", pace)
+	}
+	caller = playCaller(t, nc, subject, header("take"))
+	caller.send(caller.expect(frame("taken", "")), word(""))
+	caller.expect(frame("end", whole))
 }
 
 func TestWireServesNothingWithoutGo(t *testing.T) {
-	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
-		stop := serve(t, nc, rpc.On(subject, func(context.Context, api.Nothing) (string, error) {
-			t.Error("the request was executed")
-			return "", nil
-		}))
-		player{t: t, nc: nc}.send(subject, &nats.Msg{Reply: "_INBOX.gone", Header: f.header("take"), Data: []byte("{}")})
-		caller := playCaller(t, nc, subject, f.header("take"))
-		pace := caller.expect(f.frame("taken", "", ""))
-		if !strings.HasPrefix(pace, "tidemark.pace.") {
-			t.Errorf("no user may publish to %q", pace)
-		}
-		stop()
-		caller.expect(f.frame("returned", pace, ""))
-		caller.expectNothing()
-	})
+	nc, subject := onWire(t)
+	stop := serve(t, nc, rpc.On(subject, func(context.Context, api.Nothing) (string, error) {
+		t.Error("the request was executed")
+		return "", nil
+	}))
+	player{t: t, nc: nc}.send(subject, &nats.Msg{Reply: "_INBOX.gone", Header: header("take"), Data: []byte("{}")})
+	caller := playCaller(t, nc, subject, header("take"))
+	pace := caller.expect(frame("taken", ""))
+	if !strings.HasPrefix(pace, "tidemark.pace.") {
+		t.Errorf("no user may publish to %q", pace)
+	}
+	stop()
+	caller.expect(frame("returned", pace))
+	caller.expectNothing()
 }
 
 func TestWireServesProgress(t *testing.T) {
-	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
-		stop := serve(t, nc, rpc.OnLong(subject, func(ctx context.Context, _ api.Nothing, onProgress func(rpc.Progress)) (string, error) {
-			onProgress(rpc.Progress{Objects: 2, ObjectsTotal: 5})
-			<-ctx.Done()
-			return "done", nil
-		}))
-		caller := playCaller(t, nc, subject, f.header("progress"))
-		progress := f.frame("progress", twoOfFive, `{"progress":*}`)
-		caller.expect(progress)
-		stop()
-		caller.expect(f.frame("end", doneAnswer, "*"), progress)
-	})
+	nc, subject := onWire(t)
+	stop := serve(t, nc, rpc.OnLong(subject, func(ctx context.Context, _ api.Nothing, onProgress func(rpc.Progress)) (string, error) {
+		onProgress(rpc.Progress{Objects: 2, ObjectsTotal: 5})
+		<-ctx.Done()
+		return "done", nil
+	}))
+	caller := playCaller(t, nc, subject, header("progress"))
+	progress := frame("progress", twoOfFive)
+	caller.expect(progress)
+	stop()
+	caller.expect(frame("end", doneAnswer), progress)
 }
 
 func TestWireServesSeries(t *testing.T) {
-	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
-		outcome := make(chan error, 1)
-		stop := serve(t, nc, rpc.OnSeries(subject, func(_ context.Context, _ api.Nothing, send func([]byte) error) error {
-			for _, part := range []string{"one", "two"} {
-				if err := send([]byte(part)); err != nil {
-					return err
-				}
+	nc, subject := onWire(t)
+	outcome := make(chan error, 1)
+	stop := serve(t, nc, rpc.OnSeries(subject, func(_ context.Context, _ api.Nothing, send func([]byte) error) error {
+		for _, part := range []string{"one", "two"} {
+			if err := send([]byte(part)); err != nil {
+				return err
 			}
-			return <-outcome
-		}))
-		series := func(err error) player {
-			outcome <- err
-			caller := playCaller(t, nc, subject, f.header("paced"))
-			pace := caller.expect(f.frame("part", "one", "*"))
-			caller.send(pace, word("hold"))
-			caller.expectNothing()
-			caller.send(pace, word("next"))
-			caller.expect(f.frame("part", "two", "*"))
-			return caller
 		}
-		series(fault.New(fault.Busy, "no")).expect(f.frame("end", busyAnswer, "*"))
-		caller := series(nil)
-		stop()
+		return <-outcome
+	}))
+	series := func(err error) player {
+		outcome <- err
+		caller := playCaller(t, nc, subject, header("paced"))
+		pace := caller.expect(frame("part", "one"))
+		caller.send(pace, word("hold"))
 		caller.expectNothing()
-	})
+		caller.send(pace, word("next"))
+		caller.expect(frame("part", "two"))
+		return caller
+	}
+	series(fault.New(fault.Busy, "no")).expect(frame("end", busyAnswer))
+	caller := series(nil)
+	stop()
+	caller.expectNothing()
 }
 
-// Only one member at a time is told to go, whichever forms the members of a queue group have.
+// Only one member at a time is told to go.
 func TestWireAsksOneMember(t *testing.T) {
-	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
-		group := play(t, nc, subject)
-		first, late, last := play(t, nc, rpc.PaceSubject()), play(t, nc, rpc.PaceSubject()), play(t, nc, rpc.PaceSubject())
-		wait := calling(t, func(ctx context.Context) (string, error) {
-			return callQuery[string](ctx, nc, subject, api.Nothing{})
-		})
-		inbox := group.expectRequest("take", "parts")
-		first.request(inbox, f.frame("taken", "", ""))
-		first.expect(word(""))
-		for _, other := range []form{firstRelease, f, firstRelease} {
-			late.request(inbox, other.frame("taken", "", ""))
-			late.send(inbox, other.frame("returned", late.sub.Subject, ""))
-		}
-		first.send(inbox, f.frame("returned", first.sub.Subject, ""))
-		last.request(group.expectRequest("take", "parts"), f.frame("taken", "", ""))
-		last.expect(word(""))
-		last.send(inbox, f.frame("part", `{"reply":"don`, "m*"))
-		last.send(inbox, f.frame("end", `e"}`, "e*"))
-		wait()
-		late.expectNothing()
+	nc, subject := onWire(t)
+	group := play(t, nc, subject)
+	first, late, last := play(t, nc, rpc.PaceSubject()), play(t, nc, rpc.PaceSubject()), play(t, nc, rpc.PaceSubject())
+	wait := calling(t, func(ctx context.Context) (string, error) {
+		return callQuery[string](ctx, nc, subject, api.Nothing{})
 	})
+	inbox := group.expectRequest("take", "parts")
+	first.request(inbox, frame("taken", ""))
+	first.expect(word(""))
+	late.request(inbox, frame("taken", ""))
+	late.send(inbox, frame("returned", late.sub.Subject))
+	first.send(inbox, frame("returned", first.sub.Subject))
+	last.request(group.expectRequest("take", "parts"), frame("taken", ""))
+	last.expect(word(""))
+	last.send(inbox, frame("part", `{"reply":"don`))
+	last.send(inbox, frame("end", `e"}`))
+	wait()
+	late.expectNothing()
 }
 
 func TestWireAsksForProgress(t *testing.T) {
-	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
-		service := play(t, nc, subject)
-		var told []rpc.Progress
-		wait := calling(t, func(ctx context.Context) (string, error) {
-			return callLong[string](ctx, nc, subject, api.Nothing{}, sitetest.WaitTimeout, func(p rpc.Progress) { told = append(told, p) })
-		})
-		inbox := service.expectRequest("progress", "parts")
-		service.send(inbox, f.frame("progress", twoOfFive, `{"progress":*}`))
-		service.send(inbox, f.frame("end", doneAnswer, "*"))
-		wait()
-		if !slices.Equal(told, []rpc.Progress{{Objects: 2, ObjectsTotal: 5}}) {
-			t.Errorf("told %+v", told)
-		}
+	nc, subject := onWire(t)
+	service := play(t, nc, subject)
+	var told []rpc.Progress
+	wait := calling(t, func(ctx context.Context) (string, error) {
+		return callLong[string](ctx, nc, subject, api.Nothing{}, sitetest.WaitTimeout, func(p rpc.Progress) { told = append(told, p) })
 	})
+	inbox := service.expectRequest("progress", "parts")
+	service.send(inbox, frame("progress", twoOfFive))
+	service.send(inbox, frame("end", doneAnswer))
+	wait()
+	if !slices.Equal(told, []rpc.Progress{{Objects: 2, ObjectsTotal: 5}}) {
+		t.Errorf("told %+v", told)
+	}
 }
 
 func TestWireAsksForSeries(t *testing.T) {
-	inBothForms(t, func(t *testing.T, f form, nc *nats.Conn, subject string) {
-		service, sender := play(t, nc, subject), play(t, nc, rpc.PaceSubject())
-		series, err := rpc.CallSeries(nc, subject, api.Nothing{})
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer series.Close()
-		inbox := service.expectRequest("paced")
-		sender.request(inbox, f.frame("part", "more", "*"))
-		if data, err := series.Next(within(t)); err != nil || string(data) != "more" {
-			t.Errorf("the part: %q, %v", data, err)
-		}
-		sender.expectNothing()
-		sender.send(inbox, f.frame("end", busyAnswer, "*"))
-		if _, err := series.Next(within(t)); fault.CodeOf(err) != fault.Busy {
-			t.Errorf("the end: %v", err)
-		}
-		sender.expect(word("next"))
-	})
+	nc, subject := onWire(t)
+	service, sender := play(t, nc, subject), play(t, nc, rpc.PaceSubject())
+	series, err := rpc.CallSeries(nc, subject, api.Nothing{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer series.Close()
+	inbox := service.expectRequest("paced")
+	sender.request(inbox, frame("part", "more"))
+	if data, err := series.Next(within(t)); err != nil || string(data) != "more" {
+		t.Errorf("the part: %q, %v", data, err)
+	}
+	sender.expectNothing()
+	sender.send(inbox, frame("end", busyAnswer))
+	if _, err := series.Next(within(t)); fault.CodeOf(err) != fault.Busy {
+		t.Errorf("the end: %v", err)
+	}
+	sender.expect(word("next"))
 }
 
 // BenchmarkCall measures both ends of a request, and the server between them.

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"reflect"
 	"sync"
 	"time"
 
@@ -61,26 +62,16 @@ type Options struct {
 	OnProgress func(Progress)
 }
 
-// Call sends a request and waits for its reply, of any size, until ctx ends. It returns the service's [*fault.Error], or
-// [fault.Timeout] if there was no reply.
-func Call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any, o Options) (Reply, error) {
-	answer, err := fetchAnswer(ctx, nc, subject, request, o)
-	if err != nil {
-		var none Reply
-		return none, err
-	}
-	return decodeAnswer[Reply](subject, answer)
-}
-
-// fetchAnswer sends a request and returns the encoded answer. If no service receives the request, it tries again
-// through the other NATS servers of the cluster, unless o.Direct is set. It is separate from the generic [Call], so
-// that it is not compiled again for each type of reply.
-func fetchAnswer(ctx context.Context, nc *nats.Conn, subject string, request any, o Options) ([]byte, error) {
+// Call sends a request, waits for its reply of any size until ctx ends, and stores that in what reply points to. It returns
+// the service's [*fault.Error], or [fault.Timeout] if there was no reply. If no service receives the request, it tries again
+// through the other NATS servers of the cluster, unless o.Direct is set.
+func Call(ctx context.Context, nc *nats.Conn, subject string, request, reply any, o Options) error {
+	reflect.ValueOf(reply).Elem().SetZero() // a caller may repeat the request
 	ctx, release := untilDenied(ctx, subject)
 	defer release()
 	body, err := encodeRequest(request)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	answer, err := roundTrip(ctx, nc, subject, body, o)
 	if undelivered(err) && !o.Direct {
@@ -92,9 +83,9 @@ func fetchAnswer(ctx context.Context, nc *nats.Conn, subject string, request any
 		}
 	}
 	if err != nil {
-		return nil, noAnswerError(ctx, nc, subject, body, err)
+		return noAnswerError(ctx, nc, subject, body, err)
 	}
-	return answer, nil
+	return decodeAnswer(subject, answer, reply)
 }
 
 // Raw sends a request to the NATS server itself, and returns its answer as it is. The errors are those of [Call].
@@ -119,7 +110,7 @@ func roundTrip(ctx context.Context, nc *nats.Conn, subject string, body []byte, 
 	if len(opts) == 0 {
 		// The answer is one message, so the connection's shared inbox suffices. That saves a subscription. [Caller] also
 		// identifies the connection by that inbox's prefix.
-		msg, err := nc.RequestMsgWithContext(ctx, &nats.Msg{Subject: subject, Header: o.Header, Data: body})
+		msg, err := nc.RequestMsgWithContext(ctx, &nats.Msg{Subject: subject, Header: withLevel(o.Header), Data: body})
 		if err != nil {
 			return nil, err
 		}
@@ -189,8 +180,8 @@ func CallEach[Reply any](ctx context.Context, nc *nats.Conn, subject string, req
 
 	var all []Reply
 	for ; err == nil; end, err = x.nextWithin(ctx, quietTimeout) {
-		reply, err := decodeAnswer[Reply](subject, end.data)
-		if err != nil {
+		var reply Reply
+		if err := decodeAnswer(subject, end.data, &reply); err != nil {
 			return all, err
 		}
 		all = append(all, reply)

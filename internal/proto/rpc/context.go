@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"context"
+	"maps"
 	"strconv"
 	"strings"
 	"time"
@@ -28,8 +29,17 @@ func withCaller(ctx context.Context, reply string) context.Context {
 	return context.WithValue(ctx, callerKey{}, reply[:prefixEnd])
 }
 
-// readsHeader carries the journal revision that the sender of a request can read. It is not a field, because a source
-// of release 0.1.0 rejects unknown fields but ignores headers.
+// levelHeader carries the protocol level of a request's sender.
+const levelHeader = "Tidemark-Level"
+
+// withLevel returns a copy of a request's header that announces this process's level.
+func withLevel(header nats.Header) nats.Header {
+	announced := nats.Header{levelHeader: {strconv.Itoa(int(events.LevelNewest))}}
+	maps.Copy(announced, header)
+	return announced
+}
+
+// readsHeader carries the journal revision that the sender of a request can read.
 const readsHeader = "Tidemark-Reads"
 
 // readsKey is the context key of [Reads].
@@ -88,7 +98,7 @@ func withFollowerHeaders(ctx context.Context, header nats.Header) context.Contex
 	return context.WithValue(ctx, readsKey{}, events.Revision(reads))
 }
 
-// lagAllowedHeader carries [events.PositionCommitted.LagAllowed]. See readsHeader for why it is not a field.
+// lagAllowedHeader carries [events.PositionCommitted.LagAllowed].
 const lagAllowedHeader = "Tidemark-Lag-Allowed"
 
 type lagAllowedKey struct{}
@@ -104,7 +114,7 @@ func LagAllowed(ctx context.Context) time.Duration {
 	return lag
 }
 
-// historyStartsHeader carries [events.PositionCommitted.Starts]. See readsHeader for why it is not a field.
+// historyStartsHeader carries [events.PositionCommitted.Starts].
 const historyStartsHeader = "Tidemark-History-Starts"
 
 type historyStartsKey struct{}
@@ -120,7 +130,7 @@ func HistoryStarts(ctx context.Context) events.HistoryStarts {
 	return starts
 }
 
-// quarantinedHeader carries [events.PositionCommitted.Quarantined]. See readsHeader for why it is not a field.
+// quarantinedHeader carries [events.PositionCommitted.Quarantined].
 const quarantinedHeader = "Tidemark-Quarantined"
 
 type quarantinedKey struct{}
@@ -133,7 +143,7 @@ func WithQuarantined(ctx context.Context) context.Context {
 // Quarantined reports whether the sender of a request has said that it has a quarantined image.
 func Quarantined(ctx context.Context) bool { return ctx.Value(quarantinedKey{}) != nil }
 
-// copyingHeader carries [events.PositionCommitted.Copying]. See readsHeader for why it is not a field.
+// copyingHeader carries [events.PositionCommitted.Copying].
 const copyingHeader = "Tidemark-Copying"
 
 type copyingKey struct{}

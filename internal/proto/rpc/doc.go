@@ -39,10 +39,8 @@
 // A request that finds no responder is sent through the other servers of the cluster, if its connection allows that
 // (package detour). [CallEach] and [CallSeries] use only the connection's own server.
 //
-// # Release 0.1.0
+// # Headers
 //
-// A request announces the exchange by listing its options in the header Tidemark-Exchange. Only such a request gets
-// frames that name their kind, in the header Tidemark-Frame. Any other gets the format of release 0.1.0, which
-// compat.go translates. A caller also states its options in that format, and reads both. Neither end stores anything
-// about the other, so a site may be downgraded, and a queue group may have members of both releases.
+// A request lists its options in the header Tidemark-Exchange, and each frame names its kind in Tidemark-Frame. A request
+// also has its sender's [events.Level] in Tidemark-Level. Whatever else 0.6.0 must be able to ignore is a header too.
 package rpc

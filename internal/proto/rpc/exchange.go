@@ -4,14 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"time"
 
 	"github.com/nats-io/nats.go"
 )
 
 // remindInterval is how long a caller waits in silence before it repeats an untaken request, or sends a keep-alive to
-// the sender of a series. Senders of release 0.1.0 wait 5 s for that.
+// the sender of a series.
 const remindInterval = time.Second
 
 // exchange is the caller's end of one request. It receives the frames and sends the control messages.
@@ -24,17 +23,14 @@ type exchange struct {
 	pace    string // where that member waits for control messages; empty if it does not
 }
 
-// openExchange sends a request, and returns the exchange from which the caller reads the answer. The request states its
-// options both in the current format and in that of release 0.1.0, because a service of any release may receive it.
+// openExchange sends a request, and returns the exchange from which the caller reads the answer.
 func openExchange(nc *nats.Conn, subject string, body []byte, opts options, header nats.Header) (*exchange, error) {
 	inbox, err := nc.SubscribeSync(nc.NewInbox())
 	if err != nil {
 		return nil, err
 	}
-	request := &nats.Msg{Subject: subject, Reply: inbox.Subject, Header: nats.Header{}, Data: body}
-	maps.Copy(request.Header, header)
+	request := &nats.Msg{Subject: subject, Reply: inbox.Subject, Header: withLevel(header), Data: body}
 	opts.announce(request.Header)
-	setLegacyOptions(request.Header, opts)
 	x := &exchange{nc: nc, request: request, options: opts, inbox: inbox}
 	if err := nc.PublishMsg(request); err != nil {
 		x.close()
@@ -58,11 +54,7 @@ func (x *exchange) next(ctx context.Context) (frame, error) {
 		if err != nil {
 			return frame{}, err
 		}
-		f, ok := frameOf(msg)
-		if !ok {
-			f = legacyFrame(msg, x.options)
-		}
-		switch f.kind {
+		switch f := frameOf(msg); f.kind {
 		case frameTaken:
 			if x.untaken() {
 				x.begun = true

@@ -5,8 +5,11 @@ import (
 	"cmp"
 	"crypto/rand"
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"io"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -73,10 +76,10 @@ func (f frame) message() nats.Msg {
 	return nats.Msg{Header: nats.Header{frameHeader: {string(f.kind)}}, Reply: f.pace, Data: f.data}
 }
 
-// frameOf reverses [frame.message]. It reports false for a message that names no kind.
-func frameOf(msg *nats.Msg) (frame, bool) {
+// frameOf reverses [frame.message]. A message that names no kind is the bare answer to a plain request.
+func frameOf(msg *nats.Msg) frame {
 	kind := frameKind(msg.Header.Get(frameHeader))
-	return frame{kind: kind, pace: msg.Reply, data: msg.Data}, kind != ""
+	return frame{kind: cmp.Or(kind, frameEnd), pace: msg.Reply, data: msg.Data}
 }
 
 // The control messages that a caller sends to a frame's pace subject.
@@ -115,7 +118,7 @@ type Refusal struct {
 }
 
 func (r *Refusal) err() error {
-	return &fault.Error{Code: r.Code, Reason: cmp.Or(r.Reason, r.reasonInText()), Message: r.Message}
+	return &fault.Error{Code: r.Code, Reason: r.Reason, Message: r.Message}
 }
 
 // errorAnswer is the answer to a request that failed.
@@ -159,8 +162,7 @@ func encodeAnswer(reply any, err error) []byte {
 	return out
 }
 
-// tooLarge returns the error answer that a service sends in place of an answer that exceeds one message. Callers up to
-// release 0.5.0 recognise this error by its text, so the text must not change.
+// tooLarge returns the error answer that a service sends in place of an answer that exceeds one message.
 func tooLarge(subject string) []byte {
 	err := fault.New(fault.Internal, "the answer to %s is too large: %w", subject, nats.ErrMaxPayload)
 	return encodeAnswer(nil, err.Because(fault.TooLarge))
@@ -171,25 +173,34 @@ func isTooLarge(answer []byte) bool {
 	return bytes.HasPrefix(answer, []byte(`{"error":`)) && fault.ReasonOf(AnsweredError(answer)) == fault.TooLarge
 }
 
-// decodeAnswer returns the reply or the error in an answer. A reply may be large, so it is decoded only once.
-func decodeAnswer[Reply any](subject string, data []byte) (Reply, error) {
-	var none Reply
-	var reply *Reply
+// decodeAnswer returns the error in an answer, or stores its reply in what reply points to. A reply may be large, so it is
+// decoded only once.
+func decodeAnswer(subject string, data []byte, reply any) error {
 	answer := struct {
-		Error *Refusal `json:"error"`
-		Reply **Reply  `json:"reply"` // null clears the outer pointer, a value sets the inner one
-	}{Reply: &reply}
+		Error *Refusal   `json:"error"`
+		Reply replyField `json:"reply"`
+	}{Reply: replyField{into: reply}}
 	switch err := json.Unmarshal(data, &answer); {
 	case err != nil:
-		return none, malformed(subject, err)
+		reflect.ValueOf(reply).Elem().SetZero()
+		return malformed(subject, err)
 	case answer.Error != nil:
-		return none, answer.Error.err()
-	case answer.Reply == nil: // the reply is null
-		return none, nil
-	case reply == nil:
-		return none, malformed(subject, errors.New("it holds neither a reply nor an error"))
+		return answer.Error.err()
+	case !answer.Reply.present:
+		return malformed(subject, errors.New("it holds neither a reply nor an error"))
 	}
-	return *reply, nil
+	return nil
+}
+
+// replyField tells a reply that is null from none.
+type replyField struct {
+	into    any
+	present bool
+}
+
+func (f *replyField) UnmarshalJSONFrom(dec *jsontext.Decoder) error {
+	f.present = true
+	return jsonv2.UnmarshalDecode(dec, f.into)
 }
 
 func malformed(subject string, err error) error {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -28,23 +29,34 @@ type Handler struct {
 	handle   func(context.Context, *response) (reply any, err error)
 }
 
-// On returns a handler that calls f. Errors are answered with their code.
+// On returns a handler that calls f, a func(context.Context, Request) (Reply, error). Errors are answered with their code.
 //
-// Like [OnLong], it is not inlined, because each method of each request would get a copy of its closure.
-//
-//go:noinline
-func On[Request, Reply any](subject string, f func(context.Context, Request) (Reply, error)) Handler {
+// Package api checks the type of f. With type parameters here, every package would compile this code again for each
+// request that it names.
+func On(subject string, f any) Handler {
 	return Handler{Subject: subject, handle: func(ctx context.Context, r *response) (any, error) {
-		var request Request
-		if err := decodeRequest(subject, r.request.Data, &request); err != nil {
-			return nil, err
-		}
-		return f(ctx, request)
+		return invoke(ctx, f, subject, r.request.Data)
 	}}
 }
 
+// invoke calls f with ctx, the decoded request, and one more argument if f has it. f returns an error, perhaps after a reply.
+func invoke(ctx context.Context, f any, subject string, body []byte, more ...any) (reply any, err error) {
+	function := reflect.ValueOf(f)
+	request := reflect.New(function.Type().In(1))
+	if err := decodeRequest(subject, body, request.Interface()); err != nil {
+		return nil, err
+	}
+	args := []reflect.Value{reflect.ValueOf(ctx), request.Elem()}
+	if function.Type().NumIn() > len(args) {
+		args = append(args, reflect.ValueOf(more[0]))
+	}
+	results := function.Call(args)
+	err, _ = results[len(results)-1].Interface().(error)
+	return results[0].Interface(), err
+}
+
 // OnEach returns a handler like [On], for a request that every process which serves the subject must answer.
-func OnEach[Request, Reply any](subject string, f func(context.Context, Request) (Reply, error)) Handler {
+func OnEach(subject string, f any) Handler {
 	h := On(subject, f)
 	h.each = true
 	return h
@@ -67,31 +79,22 @@ func OnShared[Request, Reply any](subjects string, pool func(Request) string, f 
 	}}
 }
 
-// OnLong returns a handler for work that may take hours. Only the end of serving bounds it. Every second the caller
-// receives the progress that f last reported.
-//
-//go:noinline
-func OnLong[Request, Reply any](subject string, f func(ctx context.Context, r Request, onProgress func(Progress)) (Reply, error)) Handler {
+// OnLong returns a handler like [On], for work that may take hours. Only the end of serving bounds it. f may have a third
+// parameter, a func(Progress). Every second the caller receives the progress that f last reported to that.
+func OnLong(subject string, f any) Handler {
 	return Handler{Subject: subject, long: true, handle: func(ctx context.Context, r *response) (any, error) {
-		var request Request
-		if err := decodeRequest(subject, r.request.Data, &request); err != nil {
-			return nil, err
-		}
 		onProgress, stop := r.startProgress(ctx)
 		defer stop()
-		return f(ctx, request, onProgress)
+		return invoke(ctx, f, subject, r.request.Data, onProgress)
 	}}
 }
 
-// OnSeries returns a handler that replies with several messages, which f sends in a format of its own. If f fails, its
-// error is sent in the format of this package; see [AnsweredError].
-func OnSeries[Request any](subject string, f func(ctx context.Context, r Request, send func([]byte) error) error) Handler {
+// OnSeries returns a handler that replies with several messages, which f sends in a format of its own. f is a
+// func(context.Context, Request, func([]byte) error) error. If it fails, its error is sent in the format of this package; see
+// [AnsweredError].
+func OnSeries(subject string, f any) Handler {
 	return Handler{Subject: subject, series: true, handle: func(ctx context.Context, r *response) (any, error) {
-		var request Request
-		if err := decodeRequest(subject, r.request.Data, &request); err != nil {
-			return nil, err
-		}
-		return nil, f(ctx, request, func(data []byte) error { return r.sendPart(ctx, data) })
+		return invoke(ctx, f, subject, r.request.Data, func(data []byte) error { return r.sendPart(ctx, data) })
 	}}
 }
 
@@ -149,20 +152,12 @@ type response struct {
 	nc      *nats.Conn
 	request *nats.Msg
 	options options
-	legacy  bool               // the caller has not announced the exchange
 	pace    *nats.Subscription // of a paced series, from its first part on
 	silence time.Duration      // see paceTimeout
 }
 
-// newResponse returns the service's end of a request. If the request announces no options in the current format, it is
-// answered in the format of release 0.1.0, which also suits a plain NATS client.
 func newResponse(nc *nats.Conn, request *nats.Msg) *response {
-	r := &response{nc: nc, request: request, silence: paceTimeout, options: announcedOptions(request.Header)}
-	if len(r.options) == 0 {
-		r.options = legacyOptions(request.Header)
-		r.legacy = true
-	}
-	return r
+	return &response{nc: nc, request: request, silence: paceTimeout, options: announcedOptions(request.Header)}
 }
 
 func (r *response) close() {
@@ -172,11 +167,9 @@ func (r *response) close() {
 }
 
 func (r *response) send(f frame) error {
-	var msg nats.Msg
-	if r.legacy {
-		msg = legacyMessage(f, r.options)
-	} else {
-		msg = f.message()
+	msg := f.message()
+	if len(r.options) == 0 { // a plain NATS client expects the bare answer
+		msg.Header = nil
 	}
 	return r.request.RespondMsg(&msg)
 }

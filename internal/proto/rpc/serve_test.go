@@ -88,12 +88,13 @@ func TestEncode(t *testing.T) {
 // A null reply is an empty one, and a missing reply is an error.
 func TestDecodeAnswer(t *testing.T) {
 	for data, want := range map[string]int{`{"reply":7}`: 7, `{"reply":null}`: 0, `{"more":1,"reply":7}`: 7} {
-		if got, err := decodeAnswer[int]("test", []byte(data)); err != nil || got != want {
+		var got int
+		if err := decodeAnswer("test", []byte(data), &got); err != nil || got != want {
 			t.Errorf("%s: %d, %v", data, got, err)
 		}
 	}
 	for _, data := range []string{``, `{}`, `null`, `7`, `{"reply":"7"}`, `{"reply":7`} {
-		if _, err := decodeAnswer[int]("test", []byte(data)); fault.CodeOf(err) != fault.Corrupt {
+		if err := decodeAnswer("test", []byte(data), new(int)); fault.CodeOf(err) != fault.Corrupt {
 			t.Errorf("%s: %v", data, err)
 		}
 	}

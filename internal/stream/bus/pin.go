@@ -184,7 +184,8 @@ func (g *guard) ask(nc *nats.Conn) (api.Identity, error) {
 	watched := g.denials.Watch(context.Background())
 	ctx, cancel := context.WithTimeout(watched, g.options.Timeout)
 	defer cancel()
-	site, err := rpc.Call[api.Identity](ctx, nc, api.SiteIdentity.Subject(), api.Nothing{}, rpc.Options{Direct: true})
+	var site api.Identity
+	err := rpc.Call(ctx, nc, api.SiteIdentity.Subject(), api.Nothing{}, &site, rpc.Options{Direct: true})
 	mayRead := g.pin.ReadsPools || g.options.Nkey == ""
 	if err == nil || !mayRead {
 		return site, err

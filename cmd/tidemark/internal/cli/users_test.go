@@ -134,7 +134,11 @@ func (g *guarded) serve(name, founder string) {
 }
 
 // ask sends a request as a user; one that waiting helps is sent again.
-func ask[Body, Reply any](t *testing.T, to api.Target, request caller[Body, Reply], body Body) Reply {
+func ask[Body, Reply any](t *testing.T, to api.Target, request api.Request[Body, Reply], body Body) Reply {
+	return askHost(t, to, api.HostRequest[Body, Reply](request), body)
+}
+
+func askHost[Body, Reply any](t *testing.T, to api.Target, request api.HostRequest[Body, Reply], body Body) Reply {
 	t.Helper()
 	var reply Reply
 	var err error
@@ -169,15 +173,15 @@ func operate(t *testing.T, g *guarded) {
 	name := events.DirectoryName{Pool: "vms", Path: "/prod"}
 	ask(t, api.ToSite(op.Conn()), api.PoolCreate, api.Pool{Pool: "vms"})
 	d := ask(t, api.ToSite(op.Conn()), api.DirectoryCreate, name)
-	ask(t, api.ToHost(op.Conn(), d.ID), api.ImageCreate, api.ImageCreateRequest{Image: "a", Size: 1 << 20})
-	ask(t, api.ToHost(op.Conn(), d.ID), api.SnapCreate, api.SnapCreateRequest{Image: "a", Snapshot: "s"})
+	askHost(t, api.ToHost(op.Conn(), d.ID), api.ImageCreate, api.ImageCreateRequest{Image: "a", Size: 1 << 20})
+	askHost(t, api.ToHost(op.Conn(), d.ID), api.SnapCreate, api.SnapCreateRequest{Image: "a", Snapshot: "s"})
 	ask(t, api.ToSite(op.Conn()), api.MirrorDemote, name)
 	ask(t, api.ToSite(op.Conn()), api.MirrorPromote, api.Promote{DirectoryName: name})
-	images := ask(t, api.ToHost(looks.Conn(), d.ID), api.ImageList, api.Nothing{})
+	images := askHost(t, api.ToHost(looks.Conn(), d.ID), api.ImageList, api.Nothing{})
 	if len(images) != 1 {
 		t.Errorf("images %+v", images)
 	}
-	status := ask(t, api.ToHost(looks.Conn(), d.ID), api.DirectoryStatus, api.Nothing{})
+	status := askHost(t, api.ToHost(looks.Conn(), d.ID), api.DirectoryStatus, api.Nothing{})
 	end, err := op.State(t.Context(), status.Stream)
 	if err != nil {
 		t.Fatal(err)
@@ -189,12 +193,7 @@ func operate(t *testing.T, g *guarded) {
 	if known := ask(t, api.ToSite(looks.Conn()), api.PoolList, api.Nothing{}); len(known) != 1 {
 		t.Errorf("pools %+v", known)
 	}
-	ask(t, api.ToHost(op.Conn(), d.ID), api.SnapRemove, api.SnapRequest{Image: "a", Snapshot: "s"})
-	ask(t, api.ToHost(op.Conn(), d.ID), api.ImageRemove, api.ImageRequest{Image: "a"})
+	askHost(t, api.ToHost(op.Conn(), d.ID), api.SnapRemove, api.SnapRequest{Image: "a", Snapshot: "s"})
+	askHost(t, api.ToHost(op.Conn(), d.ID), api.ImageRemove, api.ImageRequest{Image: "a"})
 	ask(t, api.ToSite(op.Conn()), api.DirectoryRemove, api.Removal{DirectoryName: name})
-}
-
-// caller is a request to a site or to a host.
-type caller[Body, Reply any] interface {
-	Call(context.Context, api.Target, Body) (Reply, error)
 }
