@@ -326,7 +326,7 @@ groups:
         labels: { severity: critical, condition: control_stream_full }
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a control stream fills up and cannot be compacted, and once it is full no directory is assigned to a node"
-          description: "Run `tidemark status`, which names the cause: outdated users of an external NATS server, a process of an earlier release, or a notifier that does not run."
+          description: "Run `tidemark status`, which names the cause: outdated users of an external NATS server, or a notifier that does not run."
           runbook: docs/operate/monitoring.md#alerts
       - alert: DiskFilling
         expr: |-

@@ -179,7 +179,7 @@ func (c *Client) awaitToken(ctx context.Context, in Invitation) (failures []stri
 	switch err := awaitAdmission(ctx, c.connectedURL(), options); {
 	case errors.Is(err, nats.ErrAuthorization):
 		return nil, fault.New(fault.Timeout, "NATS at %s has not admitted the new key in time: an external server needs a running "+
-			"`tidemark access users --follow`, and that or the process that embeds NATS must be of this version", c.connectedURL())
+			"`tidemark access users --follow`", c.connectedURL())
 	case err != nil:
 		return nil, fault.New(fault.Timeout, "the token does not work at %s (%w): %s", c.connectedURL(), err, tokenRemedy(err))
 	}
@@ -250,7 +250,7 @@ func checkApplied(all []api.Admitted, admitted bool, external []string) error {
 	}
 	for _, server := range external {
 		if !slices.ContainsFunc(all, func(a api.Admitted) bool { return a.Node == server }) {
-			return fault.New(fault.Timeout, "the gate of the NATS server %s does not answer: start it (`tidemark access users --follow`, of this release), and it locks the key out", server)
+			return fault.New(fault.Timeout, "the gate of the NATS server %s does not answer: start it (`tidemark access users --follow`), and it locks the key out", server)
 		}
 	}
 	return nil

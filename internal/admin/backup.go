@@ -27,15 +27,12 @@ func (c *Client) Repo(name string) api.Target {
 		}
 		reloadCtx, cancel := context.WithTimeout(ctx, cmp.Or(call.Silence, c.cfg.Timeouts.Settle))
 		defer cancel()
-		loaded, reloadErr := c.ReloadRepos(reloadCtx) // an error is tolerated: a monitor's key may not request a reload
+		loaded, _ := c.ReloadRepos(reloadCtx) // an error is tolerated: a monitor's key may not request a reload
 		if err := nodes.Send(ctx, call); !rpc.IsNoResponder(err) {
 			return err
 		}
 
 		why := hints.AddRepository(name)
-		if reloadErr == nil && len(loaded) == 0 { // nodes up to release 0.3.0 do not answer the reload
-			why = "name it with `serve --backup-repo NAME=FILE`"
-		}
 		for _, n := range loaded {
 			if problem := cmp.Or(n.Problems[name], n.Problems[""]); problem != "" {
 				why = "at node " + n.Node + ", " + problem
@@ -75,11 +72,6 @@ func ListBackups(
 	}
 
 	all, err := api.RepoList.At(repo).Call(ctx, api.Watch(c.Repo(repo), silence, nil), request)
-	if rpc.IsUnknownField(err) { // an earlier release does not know the field Measure
-		request.Measure = false
-		all, err = api.RepoList.At(repo).Call(ctx, api.Watch(c.Repo(repo), silence, nil), request)
-	}
-
 	outsideScope := func(b api.Backup) bool {
 		name, parseErr := ParseDirectory(b.Directory) // an unreadable backup may be of any directory, so it is listed
 		return scope != "" && parseErr == nil && !in.Has(name)

@@ -13,7 +13,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 // carryTimeout bounds each look at a site or a repository. A disaster may have taken either, and must not hold up guests.
@@ -87,7 +86,7 @@ func (p Carry) Apply(ctx context.Context) Carry {
 	done.Schedules = slices.DeleteFunc(done.Schedules, func(s api.Schedule) bool {
 		err := p.client.createCarried(ctx, s)
 		if err != nil && fault.CodeOf(err) != fault.Exists {
-			done.leave(createCommand(s, "--dry-run"), "%s was not created here: %v", ruleName(s), ExplainNoSchedules(err))
+			done.leave(createCommand(s, "--dry-run"), "%s was not created here: %v", ruleName(s), err)
 		}
 		return err != nil
 	})
@@ -137,7 +136,7 @@ func (c *Client) protection(ctx context.Context, scope Scope, pool string, timeo
 	}
 
 	rules, err := api.TreeScheduleList.Call(ctx, c, api.Nothing{})
-	p.known = err == nil || rpc.IsNoResponder(err) // a release without schedules does not answer, and has none
+	p.known = err == nil
 	for _, s := range rules {
 		tree := treeOf(s)
 		overlaps := scope.Has(tree.DirectoryName) || tree.Has(scope.DirectoryName)

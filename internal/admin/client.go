@@ -231,8 +231,8 @@ func rejectionReason(err error) string {
 	return ""
 }
 
-// deniedRetriesMax is how often a denied connection is retried, once a second. A server of release 0.2.0 refuses every
-// user until it has loaded its site.
+// deniedRetriesMax is how often a denied connection is retried, once a second. A server that is started or reloaded
+// together with this process may not have its user yet.
 const deniedRetriesMax = 8
 
 // ConnectRetry connects to NATS, and retries for up to timeout while no server listens: the processes of a site are
@@ -250,8 +250,6 @@ func ConnectRetry(ctx context.Context, cfg bus.Config, timeout time.Duration) (*
 			return nil, err
 		}
 		switch fault.CodeOf(err) {
-		// A denial is retried a few times, because a server of release 0.2.0 refuses every user until it has loaded its
-		// site.
 		case fault.Denied:
 			refused++
 			if refused > deniedRetriesMax {

@@ -71,7 +71,7 @@ func (c *Client) receivers(ctx context.Context) (all []api.Receiver, _ error) {
 	}
 	switch {
 	case len(nodes) == 0:
-		return nil, fault.New(fault.Timeout, "no notifier answers: start that service, or upgrade its node if it runs 0.4.0 or earlier")
+		return nil, fault.New(fault.Timeout, "no notifier answers: start that service")
 	case len(all) == 0:
 		return nil, fault.New(fault.NotFound, "the site has no receiver: start serve with --notify URL; see `tidemark help notify`")
 	}

@@ -6,15 +6,11 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 // RemovedReplicas lists the replicas of a scope that were removed, and whose copies are kept.
 func (c *Client) RemovedReplicas(ctx context.Context, s Scope) ([]api.Directory, error) {
 	all, err := api.DirectoryList.Call(ctx, c, api.PoolFilter{Pool: s.Pool, Removed: true})
-	if rpc.IsUnknownField(err) { // an earlier release keeps none
-		return nil, nil
-	}
 	outsideScope := func(d api.Directory) bool { return !s.Has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) }
 	return slices.DeleteFunc(all, outsideScope), err
 }

@@ -9,32 +9,13 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 // PromoteReplacing promotes a directory by force, and records in the journal that the former primary is replaced, so
-// that the former primary does not come back as a primary. site is this site's UUID. recorded is false if that record
-// could not be made because a service runs release 0.3.0 or earlier. The policy service of such a release refuses the
-// request for the record, and its other services ignore the request.
-func (c *Client) PromoteReplacing(ctx context.Context, name events.DirectoryName, site string) (recorded bool, err error) {
-	d, err := c.promote(ctx, api.Promote{DirectoryName: name, Force: true, Replace: true})
-	if rpc.IsUnknownField(err) {
-		_, err = c.Promote(ctx, name, true)
-		return false, err
-	}
-	if err != nil {
-		return false, err
-	}
-
-	// The last promotion in the journal's history decides. If a promotion without force was already under way and took
-	// effect instead, no record is needed.
-	history, err := api.HistoryRead.Call(ctx, c.HostOnce(d), api.HistoryRequest{Site: site})
-	for _, t := range history.Tags {
-		if t.Reason == events.TagForced || t.Reason == events.TagPromoted {
-			recorded = t.Reason == events.TagPromoted || t.Note().Replaces
-		}
-	}
-	return recorded, err
+// that the former primary does not come back as a primary.
+func (c *Client) PromoteReplacing(ctx context.Context, name events.DirectoryName) error {
+	_, err := c.promote(ctx, api.Promote{DirectoryName: name, Force: true, Replace: true})
+	return err
 }
 
 // promote requests a promotion, and waits until the directory accepts writes here. The policy service refuses to

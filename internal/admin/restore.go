@@ -83,11 +83,6 @@ type Restore struct {
 func (c *Client) PlanRestore(ctx context.Context, o RestoreOptions) (*Restore, error) {
 	nodes := api.Watch(c.Repo(o.Repo), o.Timeout, nil)
 	chosen, err := api.RepoChoose.At(o.Repo).Call(ctx, nodes, o.BackupChooseRequest)
-	// If no node answers this request but one answers an older one, the nodes have the repository and are too old.
-	if errors.Is(err, errNoRepo) && api.RepoList.At(o.Repo).Do(ctx, nodes, api.BackupListRequest{Directory: o.Scope.String()}) == nil {
-		err = fault.New(fault.Busy,
-			"the nodes with repository %s run a release without --at: upgrade them, or restore each backup by its ID", o.Repo)
-	}
 	if err != nil {
 		return nil, err
 	}

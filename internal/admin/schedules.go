@@ -13,17 +13,7 @@ import (
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
-
-// ExplainNoSchedules takes the error of a request about schedules. If no service has answered, it adds that earlier
-// releases have no schedules.
-func ExplainNoSchedules(err error) error {
-	if rpc.IsNoResponder(err) {
-		return fault.New(fault.CodeOf(err), "%w (releases up to 0.2.0 have no schedules)", err)
-	}
-	return err
-}
 
 // Schedules lists the schedules within a scope: those that apply to whole trees of directories, and those of each
 // directory. unknown has a message for each tree list or directory whose schedules could not be read.
@@ -41,7 +31,7 @@ func (c *Client) Schedules(ctx context.Context, s Scope) (all []api.Schedule, un
 	}
 
 	if all, err = api.TreeScheduleList.Call(ctx, c, api.Nothing{}); err != nil {
-		unknown = append(unknown, "the schedules of trees are not listed: "+ExplainNoSchedules(err).Error())
+		unknown = append(unknown, "the schedules of trees are not listed: "+err.Error())
 	}
 	all = slices.DeleteFunc(all, func(one api.Schedule) bool {
 		tree, _ := ParseScope(cmp.Or(one.Tree, one.Directory)) // policy has checked it
@@ -63,11 +53,10 @@ func (c *Client) Schedules(ctx context.Context, s Scope) (all []api.Schedule, un
 }
 
 // schedulesOf returns the schedules in a host's answer to a status request. It returns an error if the request failed,
-// or if the status cannot include schedules because the directory is not open or the host is too old.
+// or if the status cannot include schedules because the directory is not open.
 func schedulesOf(a Answer[api.Status]) ([]api.Schedule, error) {
 	if a.Err == nil && a.Reply.Contents == nil {
-		return nil, fault.New(fault.NotReady, "directory %s is not open, or its node runs a release without schedules; its state is %s",
-			a.Directory.Name, a.Reply.State)
+		return nil, fault.New(fault.NotReady, "directory %s is not open; its state is %s", a.Directory.Name, a.Reply.State)
 	}
 	return a.Reply.Schedules, a.Err
 }

@@ -124,7 +124,7 @@ func (c *Client) ListDirectories(ctx context.Context, filter api.PoolFilter) ([]
 }
 
 // Contacts returns the state of the contacts between the site and its peers. It returns the zero value if the request
-// fails, as it does with release 0.1.0.
+// fails.
 func (c *Client) Contacts(ctx context.Context) api.Contacts {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Details)
 	defer cancel()

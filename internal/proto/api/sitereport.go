@@ -13,7 +13,7 @@ type SiteReport struct {
 	Refused     []RefusedSite   `json:"refused"`
 	// Losses are the directory's images whose guests get errors from this gateway, at most [ReportedLossesMax].
 	Losses []ReportedLoss `json:"losses,omitempty"`
-	// OneSite is set if the client knows no other site. Releases up to 0.3.0 refuse it.
+	// OneSite is set if the client knows no other site.
 	OneSite bool `json:"one_site,omitempty"`
 	// AdmitsQemu is set if the qemus of guests can use a TCP listener of the client. Release 0.6.0 refuses it.
 	AdmitsQemu bool `json:"admits_qemu,omitempty"`

@@ -20,7 +20,7 @@ type Summary struct {
 	Held []Held `json:"held"`
 	// SingleMasters are the sorted names of all directories that have [Directory.SingleMaster] set.
 	SingleMasters []string `json:"single_masters,omitempty"`
-	// Copies counts the copies of all directories, by pool. Releases up to 0.3.0 send none.
+	// Copies counts the copies of all directories, by pool.
 	Copies map[string]CopyCount `json:"copies,omitempty"`
 }
 
@@ -43,7 +43,7 @@ type ReportRequest struct {
 	Unusual bool `json:"unusual"`
 	// OldCopy instead asks a replayer whether it would delete the old copy at its node.
 	OldCopy *OldCopyRequest `json:"old_copy,omitempty"`
-	// Usage instead asks what takes the space of the node. Releases up to 0.2.0 refuse it.
+	// Usage instead asks what takes the space of the node.
 	Usage *UsageRequest `json:"usage,omitempty"`
 }
 
@@ -62,15 +62,15 @@ type Report struct {
 	// WorstLag is the greatest lag of a replica in seconds, including the healthy ones.
 	WorstLag float64 `json:"worst_lag_seconds,omitempty"`
 	// Logged counts the bytes by which the journals of the host's directories have grown from report to report, since
-	// its process started. Releases up to 0.3.0 send none.
+	// its process started.
 	Logged *uint64 `json:"logged_bytes,omitempty"`
-	// Protection sums up all directories, by pool. Releases up to 0.3.0 send none.
+	// Protection sums up all directories, by pool.
 	Protection map[string]Protection `json:"protection,omitempty"`
-	// Hypervisors sums up the guests of all directories. Releases up to 0.5.0 send none.
+	// Hypervisors sums up the guests of all directories.
 	Hypervisors []Hypervisor `json:"hypervisors,omitempty"`
 	// AdmitQemu names this node and the gateways of its directories, if the qemus of guests can use their TCP listeners.
 	AdmitQemu []string `json:"admit_qemu,omitempty"`
-	// Unchecked has the directories that may have a problem which the host cannot see now. Releases up to 0.5.0 send none.
+	// Unchecked has the directories that may have a problem which the host cannot see now.
 	Unchecked Unchecked `json:"unchecked,omitzero"`
 	// SoftLogs are a replayer's soft logs, including those of directories that it does not host.
 	SoftLogs []SoftLog `json:"soft_logs,omitempty"`
@@ -82,7 +82,7 @@ type Report struct {
 	Needed string `json:"needed,omitempty"`
 	// Disk is the node's fullest disk, or nil if it is unknown.
 	Disk *Disk `json:"disk,omitempty"`
-	// NATSFaults are those that the host's process has found. Releases up to 0.3.0 check only at their start.
+	// NATSFaults are those that the host's process has found.
 	NATSFaults []NATSFault `json:"nats_faults,omitempty"`
 	// Repositories are those of the host's process that have damaged backups.
 	Repositories []RepoHealth `json:"repositories,omitempty"`
@@ -153,9 +153,9 @@ type Replica struct {
 	SameSite bool `json:"same_site,omitempty"`
 	// NeverSeen is set if the replica has been silent since the primary opened the directory, and perhaps for longer.
 	NeverSeen bool `json:"never_heard,omitempty"`
-	// Copying is set until its first sync or resync has ended, whatever its state. Releases up to 0.3.0 do not send it.
+	// Copying is set until its first sync or resync has ended, whatever its state.
 	Copying bool `json:"copying,omitempty"`
-	// Quarantined is set if it has reported a quarantined image. Releases up to 0.3.0 do not send it.
+	// Quarantined is set if it has reported a quarantined image.
 	Quarantined bool `json:"quarantined,omitempty"`
 	// OldCopy is set with Copying if a fail-over would get the copy from before the resync. Lag is then that copy's.
 	OldCopy bool `json:"old_copy,omitempty"`
@@ -177,13 +177,13 @@ type Replication struct {
 	// Mirrored is set if the pool is mirrored, so that the directory should have a replica. It is never set for a drill.
 	Mirrored bool      `json:"mirrored,omitempty"`
 	Replicas []Replica `json:"replicas,omitempty"` // by site
-	// Hindrances say why replicas do not follow or keep up, by site. Releases up to 0.5.0 do not send them.
+	// Hindrances say why replicas do not follow or keep up, by site.
 	Hindrances []KnownHindrance `json:"hindrances,omitempty"`
 	// Namesakes are the sites that cannot follow, because an unrelated directory has the name there.
 	Namesakes []string `json:"namesakes,omitempty"`
 	// NamesakeOrder has those of them whose directory is known to be older or newer than the one here.
 	NamesakeOrder map[string]Order `json:"namesake_order,omitempty"`
-	// NamesakeSides has those of them that were compared. Releases up to 0.5.0 send none.
+	// NamesakeSides has those of them that were compared.
 	NamesakeSides []Namesake `json:"namesake_sides,omitempty"`
 	// Synchronous is nil unless flushes are to wait for another site.
 	Synchronous *Synchrony `json:"synchronous,omitempty"`
@@ -218,7 +218,7 @@ type Status struct {
 	History string      `json:"history,omitempty"`
 	Node    string      `json:"node"`
 	Role    events.Role `json:"role"`
-	// Now is the time on the host's clock. Releases up to 0.4.0 send none.
+	// Now is the time on the host's clock.
 	Now events.Instant `json:"now,omitempty"`
 	// Primary is the name of the site that owns the directory, as far as known here.
 	Primary string `json:"primary"`
@@ -236,12 +236,11 @@ type Status struct {
 	Absent bool `json:"absent,omitempty"`
 	// Outage is set at a replica that cannot follow because a site is silent.
 	Outage *Outage `json:"outage,omitempty"`
-	// Hindrance is set at a replica that does not follow or keep up for a cause at its own site. Releases up to 0.5.0 do
-	// not send it.
+	// Hindrance is set at a replica that does not follow or keep up for a cause at its own site.
 	Hindrance *Hindrance `json:"hindrance,omitempty"`
 	// Unpromotable is set at a replica that is not complete, or is a second copy at its primary's site.
 	Unpromotable bool `json:"unpromotable,omitempty"`
-	// Broken is set at a replica whose copy has failed, so that only a resync helps. Releases up to 0.3.0 do not send it.
+	// Broken is set at a replica whose copy has failed, so that only a resync helps.
 	Broken bool `json:"broken,omitempty"`
 	// State is, at the owner, a state of services/journal, or full in place of ready while writers wait for space. At a
 	// follower it is a state of services/replayer, or stalled.
@@ -290,11 +289,11 @@ type Status struct {
 	BytesLimit uint64 `json:"journal_limit_bytes"` // 0: none
 	// Since is when the oldest message of the journal was stored here; absent for none.
 	Since events.Instant `json:"journal_since,omitempty"`
-	// Contents is nil while the copy is not open. Release 0.2.0 sends none.
+	// Contents is nil while the copy is not open.
 	Contents *Contents `json:"contents,omitempty"`
 	// Guest is zero for a directory without one.
 	Guest GuestStatus `json:"guest,omitzero"`
-	// Scrub is nil while the copy is not open, and at a standby. Release 0.2.0 sends none.
+	// Scrub is nil while the copy is not open, and at a standby.
 	Scrub *ScrubStatus `json:"scrub,omitempty"`
 	// Schedules are the directory's schedules, by name.
 	Schedules []Schedule `json:"schedules,omitempty"`
@@ -307,7 +306,7 @@ type Status struct {
 	Replication
 	Damage
 	ClientsStatus
-	// Diagnosis is that of Error. Releases up to 0.5.0 do not send it.
+	// Diagnosis is that of Error.
 	Diagnosis *hints.Diagnosis `json:"diagnosis,omitempty"`
 }
 
@@ -318,7 +317,7 @@ type Contents struct {
 	Size      uint64 `json:"size"` // bytes, of all images as their guests see them
 	// LastSnapshot is the oldest among the times of each image's newest snapshot. It is by the present clock, and is zero
 	// if a wrong clock has left it unknown. WithoutSnapshot counts the images that have no snapshot. Local images need no
-	// snapshot. Releases up to 0.3.0 send neither field.
+	// snapshot.
 	LastSnapshot    events.Instant `json:"last_snapshot_time,omitempty"`
 	WithoutSnapshot int            `json:"images_without_snapshot,omitempty"`
 	// UnprotectedDisks is the start of the value of [KeyUnprotectedDisks].

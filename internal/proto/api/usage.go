@@ -51,7 +51,7 @@ type Disk struct {
 	FullIn float64 `json:"full_in_seconds,omitempty"`
 	// Observed is over how many seconds Growth was measured.
 	Observed float64 `json:"observed_seconds,omitempty"`
-	// Sampled is for how many seconds the process has watched the disk, up to a day. Releases up to 0.5.0 send none.
+	// Sampled is for how many seconds the process has watched the disk, up to a day.
 	Sampled float64 `json:"sampled_seconds,omitempty"`
 }
 

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 	"syscall"
 
 	"tidemark/internal/base/fault"
@@ -63,6 +64,11 @@ func Diagnose(err error) *Diagnosis {
 		}
 	}
 	return d
+}
+
+// HasErrno reports whether the error came from the system's error errno. d may be nil.
+func (d *Diagnosis) HasErrno(errno syscall.Errno) bool {
+	return d != nil && strings.HasSuffix(d.Kind, fmt.Sprintf("/%d", errno))
 }
 
 // Encode returns the form in which a fact stores a diagnosis. It is empty for nil.

@@ -78,7 +78,7 @@ func (m *Move) withoutShared(ctx context.Context, p *pair) *api.Split {
 		return nil
 	}
 	s := *p.here.status.Sides()
-	choices := overview.SplitChoices(&s)
+	choices := slices.Clone(s.Choices)
 	// deduct reduces a side's counts to what would really be lost. step is the action that would give that side up:
 	// Resync replaces this site's history, and Overrule replaces the other site's.
 	deduct := func(side *api.SplitSide, step Step) {

@@ -198,8 +198,7 @@ func (p *pair) target() string { return p.name.Pool + p.name.Path }
 
 func (p *pair) targetThere() string { return p.peer.nameOf(p.name).Pool + p.name.Path }
 
-// argument formats a scope as a command argument, in the form that failover, failback and `mirror demote` accept in
-// every release.
+// argument formats a scope as a command argument, in the form that failover, failback and `mirror demote` accept.
 func argument(s admin.Scope) string {
 	switch {
 	case !s.Tree:
@@ -401,12 +400,12 @@ func promotedOver(p *pair) bool {
 		return true
 	}
 	sides := p.here.status.Sides()
-	return sides != nil && !p.replacedThere() && promotedAt(sides.Theirs) > promotedAt(sides.Ours)
+	return sides != nil && !p.replacedThere() && sides.Theirs.Promoted > sides.Ours.Promoted
 }
 
 // writtenAfter says whether guests wrote at this site after the other site's promotion, according to the description of
-// a split brain, which may be nil. Release 0.3.0 does not report that, but only whether this site has writes that the
-// other site lacks.
+// a split brain, which may be nil. If that promotion was not forced, it shows only whether this site has writes that
+// the other site lacks.
 func writtenAfter(s *api.Split) api.Written {
 	switch {
 	case s == nil:
@@ -441,13 +440,9 @@ func inDoubt(s *api.Split) Step {
 // whyInDoubt says why this site cannot tell whether guests wrote here after the other site's promotion. s describes the
 // split brain, and may be nil.
 func whyInDoubt(s *api.Split) string {
-	forced := func(t api.SplitTag) bool { return t.Reason == events.TagForced }
 	switch {
 	case s == nil:
 		return "the histories have not been compared"
-	case s.PromotedOver == nil && slices.ContainsFunc(s.Theirs.Tags, forced):
-		// The promotion was forced, so PromotedOver is missing only because release 0.3.0 does not report it.
-		return "release 0.3.0 never can"
 	case s.PromotedOver == nil:
 		return "that promotion was not forced"
 	case s.PromotedOver.LastWrite == 0:
@@ -467,16 +462,6 @@ func (p *pair) replacedThere() bool {
 	r := p.here.status.Replaces
 	replacesPeer := r != nil && r.Sides != nil && r.Site == p.peer.Site
 	return replacesPeer && p.there.primary()
-}
-
-// promotedAt returns when one side of a split brain was last promoted, or zero if that was before the split.
-func promotedAt(s api.SplitSide) (at events.Instant) {
-	for _, t := range s.Tags {
-		if t.Reason == events.TagForced || t.Reason == events.TagPromoted {
-			at = t.At
-		}
-	}
-	return cmp.Or(s.Promoted, at) // release 0.3.0 sends only the tags
 }
 
 // decideReplica returns the next step for a directory that is a replica at this site, in a move without --force. The

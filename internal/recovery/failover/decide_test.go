@@ -41,8 +41,8 @@ func peerNamed(name string) *peer {
 func split(after api.Written) func(*side) {
 	return func(s *side) {
 		s.status.Split = &api.Split{
-			Ours:   api.SplitSide{Entries: 1, Bytes: 4096, Objects: 1, Tags: []api.SplitTag{{Reason: events.TagOpened, At: 9}}},
-			Theirs: api.SplitSide{Tags: []api.SplitTag{{Reason: events.TagForced, At: 5}}},
+			Ours:   api.SplitSide{Entries: 1, Bytes: 4096, Objects: 1},
+			Theirs: api.SplitSide{Promoted: 5},
 		}
 		if after != "" {
 			s.status.Split.PromotedOver = &api.PromotedOver{WrittenAfter: after}
@@ -52,11 +52,11 @@ func split(after api.Written) func(*side) {
 
 func TestDecide(t *testing.T) {
 	var (
-		none                   side
-		discard                = Goal{Back: true, Discard: true}
-		planned, forced, back  = Goal{}, Goal{Force: true}, Goal{Back: true}
-		keepTheirs, keepOurs   = Goal{Back: true, Keep: "west"}, Goal{Back: true, Keep: "east"}
-		before, after, oldNode = split(api.WrittenNo), split(api.WrittenYes), split("")
+		none                    side
+		discard                 = Goal{Back: true, Discard: true}
+		planned, forced, back   = Goal{}, Goal{Force: true}, Goal{Back: true}
+		keepTheirs, keepOurs    = Goal{Back: true, Keep: "west"}, Goal{Back: true, Keep: "east"}
+		before, after, unforced = split(api.WrittenNo), split(api.WrittenYes), split("")
 	)
 	wasReplaced := func(s *side) { s.status.Replaced, s.status.Split = &api.Replacement{Sides: s.status.Split}, nil }
 	promotedLast := func(s *side) { s.status.Split.Ours.Promoted = 7 }
@@ -156,10 +156,10 @@ func TestDecide(t *testing.T) {
 		{"killed after yielding", back, replica(before), primary(), nil, Resync},
 		{"killed in the resync", back, replica(before, state(stateResync)), primary(), nil, Wait},
 		{"the other clock was not read", back, primary(split(api.WrittenUnknown), earlier), primary(), nil, Unknown},
-		{"compared before the promotion", back, primary(oldNode, comparedWith("west", 3)), primary(inTag(4)), nil, Unknown},
-		{"compared after the promotion", back, primary(oldNode, comparedWith("west", 4)), primary(inTag(4)), nil, Blocked},
-		{"compared with a third site", back, primary(oldNode, comparedWith("north", 3)), primary(inTag(4)), nil, Blocked},
-		{"release 0.3.0 here", back, primary(oldNode), primary(), nil, Blocked},
+		{"compared before the promotion", back, primary(unforced, comparedWith("west", 3)), primary(inTag(4)), nil, Unknown},
+		{"compared after the promotion", back, primary(unforced, comparedWith("west", 4)), primary(inTag(4)), nil, Blocked},
+		{"compared with a third site", back, primary(unforced, comparedWith("north", 3)), primary(inTag(4)), nil, Blocked},
+		{"promoted without force", back, primary(unforced), primary(), nil, Blocked},
 		{"sent to the promoted site", back, primary(), primary(wasReplaced), nil, Blocked},
 		{"promoted last", back, primary(before, promotedLast), primary(), nil, Blocked},
 		{"keep theirs", keepTheirs, primary(after), primary(), nil, Yield},

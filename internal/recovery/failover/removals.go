@@ -44,7 +44,7 @@ func (p *pair) hasLostItsPrimary() bool {
 
 // observeRemovals finds the directories that have no primary because their primary has removed them, and records the
 // removal in their pairs. It asks the other sites directly, because this site may not know of a removal if it has just
-// started or runs an earlier release.
+// started.
 func (m *Move) observeRemovals(ctx context.Context) {
 	if m.Force || m.view.silent != "" {
 		return

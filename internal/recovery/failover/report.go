@@ -389,7 +389,7 @@ func (m *Move) leaveForSites(t *task, left *Remarks) {
 		left.Add(name, "primary here all along; without site "+site+" there is no current replica")
 	case lost != nil:
 		left.Add("", "when site "+site+" is back, fail back; until then it has no current replica", back)
-		left.Add("", "if site "+site+" still runs, or has release 0.3.0 or older, it takes writes: keep guests away from it")
+		left.Add("", "if site "+site+" still runs, it takes writes: keep guests away from it")
 		if t.forcedOver == site {
 			left.Add(name, "site "+site+" returns as its primary, because `mirror promote --force` records no fail-over: keep guests away from it there")
 		}
@@ -411,13 +411,5 @@ func (m *Move) leaveForSites(t *task, left *Remarks) {
 			t.peer.place().Step("mirror", "add", t.targetThere()))
 	default:
 		left.Add(name, "site "+site+" does not follow it yet", hints.Here("mirror", "status", m.Scope.Pool))
-	}
-
-	if t.unrecorded {
-		left.Add("", "this site runs release 0.3.0 or older, which cannot record a fail-over: site "+site+" returns as a primary, so keep guests away from it")
-		if t.degraded {
-			left.Add(name, "flushes no longer wait for a replica; change that back when there is one",
-				hints.Here("mirror", "set", name, "--synchronous", "--when-away", "wait"))
-		}
 	}
 }

@@ -88,8 +88,6 @@ type task struct {
 	err           error // of the last attempt
 	demoted       bool  // perhaps, and the other site has not been seen as primary since
 	rolledBack    bool
-	unrecorded    bool // promoted by force, by a release that does not record it
-	degraded      bool // by a change of its setting
 	lost          *admin.Loss
 	assessed      *admin.Loss       // what the plan expects a resync to give up
 	others        admin.OtherCopies // that a forced promotion passes over

@@ -153,19 +153,12 @@ func (m *Move) promoteOnce(ctx context.Context, name events.DirectoryName) (here
 	return here, err
 }
 
-// force promotes a directory at this site by force, without the other site, and notes what is lost. A site of release
-// 0.3.0 or older cannot record that this was a fail-over.
+// force promotes a directory at this site by force, without the other site, and notes what is lost.
 func (m *Move) force(ctx context.Context, t *task) error {
 	lost := t.expectedLoss()
-	recorded, err := m.Here.PromoteReplacing(ctx, t.name, m.siteUUID)
+	err := m.Here.PromoteReplacing(ctx, t.name)
 	if t.lost == nil || lost.Known {
 		t.lost = lost
-	}
-	t.unrecorded = err == nil && !recorded
-	t.degraded = t.unrecorded && t.here.WhenAway == events.AwayWait
-	if t.degraded {
-		// Without the record of a fail-over, a synchronous primary would wait for the lost site instead of degrading.
-		return api.JournalSet.Do(ctx, m.Here, api.JournalSetRequest{DirectoryName: t.name, WhenAway: events.AwayDegrade})
 	}
 	return err
 }

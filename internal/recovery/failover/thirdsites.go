@@ -68,7 +68,7 @@ func (t *task) decideThirdSites(copies []api.PeerCopy) decision {
 		case c.Error != "":
 			return because(Blocked, "site %s cannot say how far its copy has come, and a promotion needs that; repair or remove that replica", c.Site).
 				try(status)
-		case c.IsPrimary() && !c.Replaced: // up to release 0.4.0, policy does not tell a replaced primary from another
+		case c.IsPrimary() && !c.Replaced:
 			return because(Blocked, "site %s also has the role of its primary, which prevents a promotion; compare the two there, and resync one", c.Site).
 				try(at.Step("mirror", "status", at.NameOf(t.name)))
 		case tag != 0 && c.Position.Position.Tag() > tag:

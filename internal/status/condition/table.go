@@ -183,7 +183,7 @@ func siteRows() []Condition {
 	}, {
 		Name: ControlStreamFull, Rank: Broken, From: Map, Alert: "ControlStreamFull", For: 5 * time.Minute,
 		Summary: "a control stream fills up and cannot be compacted, and once it is full no directory is assigned to a node",
-		Do:      "Run `tidemark status`, which names the cause: outdated users of an external NATS server, a process of an earlier release, or a notifier that does not run.",
+		Do:      "Run `tidemark status`, which names the cause: outdated users of an external NATS server, or a notifier that does not run.",
 	}, {
 		Name: DiskFilling, Rank: Lagging, From: Hosts, Alert: "DiskFilling", For: 5 * time.Minute,
 		Summary: "a disk is nearly full, or will be soon at the present rate",

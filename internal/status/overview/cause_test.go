@@ -130,7 +130,8 @@ func TestUnreachableSiteGetsNoCommand(t *testing.T) {
 func TestSplitBrainsInBothDirectionsStayApart(t *testing.T) {
 	wantCommands(t, twenty(func(i int, s *api.Status) {
 		keep := []string{"east", "west"}[i/10]
-		s.Split = &api.Split{Peer: "west", Keep: keep, Resolve: []string{hints.Command("mirror", "resync", "--keep", keep, s.Name)}}
+		s.Split = &api.Split{Peer: "west", Keep: keep}
+		s.Split.SetChoices(keeping(keep, s.Name))
 	}), "mirror resync --keep east vms/prod/...", "mirror resync --keep west vms/test/...")
 }
 
@@ -149,7 +150,7 @@ func TestProtectionGoesByWhatExists(t *testing.T) {
 		switch i {
 		case 0:
 			s.Contents.WithoutSnapshot, s.Replicas = 1, []api.Replica{{State: api.ReplicaSyncing}, {SameSite: true}}
-		case 1: // as release 0.3.0 reports it
+		case 1: // a wrong clock has left the time unknown
 			s.Contents.LastSnapshot = 0
 		}
 		reported = append(reported, api.ReportedStatus{Status: *s})
@@ -233,7 +234,10 @@ func TestSharedSplitChoiceSparesOtherTrouble(t *testing.T) {
 	for state, scope := range map[api.ReplicaState]string{api.ReplicaFollowing: "vms/...", api.ReplicaDisconnected: "vms/prod/... && tidemark mirror resync --keep west vms/test/10"} {
 		s := twenty(func(i int, s *api.Status) {
 			if s.Replicas = []api.Replica{{State: state}}; i <= 10 {
-				s.Split = &api.Split{Ours: api.SplitSide{Site: "east"}, Theirs: api.SplitSide{Site: "west"}, Resolve: []string{"tidemark mirror resync --keep west " + s.Name + " # gives up 1s # keeps west"}}
+				s.Split = &api.Split{Ours: api.SplitSide{Site: "east"}, Theirs: api.SplitSide{Site: "west"}}
+				choice := keeping("west", s.Name)
+				choice.GivesUp, choice.Effect = "1s", "keeps west"
+				s.Split.SetChoices(choice)
 			}
 		})
 		all := lists.Map(s.Rows, func(r Row) Mirror { return r.Mirror })

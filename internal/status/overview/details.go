@@ -37,8 +37,8 @@ type Details struct {
 
 // FetchDetails asks the site about its peers, receivers of notifications, certificates and NATS servers. It sends the
 // requests concurrently. If a request fails or exceeds timeout, its part stays empty and its source is listed in
-// d.Failed. A request that is denied, or that no service listens for, does not count as failed: earlier releases and
-// external NATS servers do not serve every request.
+// d.Failed. A request that is denied, or that no service listens for, does not count as failed: a site need not run
+// every service, and external NATS servers do not serve every request.
 func FetchDetails(ctx context.Context, nc *nats.Conn, timeout time.Duration) (d Details) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -103,10 +103,10 @@ func (d Details) warnings() []Warning {
 }
 
 // serverWarnings reports the embedded NATS servers that lack disk space, connections or their address. d.Damaged has a
-// report from each server's node, damaged or not. Earlier releases omit these facts from that report, so the function
-// then uses d.Log, the answer of a single server.
+// report from each server's node, damaged or not. Without those reports, the function uses d.Log, the answer of a
+// single server.
 func (d Details) serverWarnings() (found []Warning) {
-	if !slices.ContainsFunc(d.Damaged, func(node api.DamagedBlocks) bool { return node.Log != nil }) {
+	if len(d.Damaged) == 0 {
 		return logWarnings(d.Log)
 	}
 	for _, node := range d.Damaged {

@@ -9,7 +9,7 @@ import (
 
 func TestWarningsAboutConnections(t *testing.T) {
 	for info, warn := range map[*api.LogInfoReply]bool{
-		{Sync: "files"}:                           false, // of a version that does not say
+		{Sync: "files"}:                           false, // no limit is known
 		{Connections: 79, ConnectionsMax: 100}:    false,
 		{Connections: 80, ConnectionsMax: 100}:    true,
 		{Connections: 1100, ConnectionsMax: 1000}: true,
@@ -24,12 +24,12 @@ func TestWarningsAboutConnections(t *testing.T) {
 
 func TestFullDiskOfAnotherNodeNeedsAttention(t *testing.T) {
 	found := Details{Damaged: []api.DamagedBlocks{
-		{Node: "n1", Log: &api.LogInfoReply{}}, {Node: "n2", Log: &api.LogInfoReply{FullDisk: "full"}}, {Node: "older"},
+		{Node: "n1", Log: &api.LogInfoReply{}}, {Node: "n2", Log: &api.LogInfoReply{FullDisk: "full"}},
 	}}.warnings()
 	if len(found) != 1 || !strings.HasPrefix(found[0].Message, "at node n2: full") {
 		t.Errorf("%+v", found)
 	}
-	if found = (Details{Log: api.LogInfoReply{FullDisk: "full"}, Damaged: []api.DamagedBlocks{{Node: "older"}}}).warnings(); len(found) != 1 {
-		t.Errorf("at release 0.2.0: %+v", found)
+	if found = (Details{Log: api.LogInfoReply{FullDisk: "full"}}).warnings(); len(found) != 1 {
+		t.Errorf("without reports of the nodes: %+v", found)
 	}
 }

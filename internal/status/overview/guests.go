@@ -1,7 +1,6 @@
 package overview
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -83,10 +82,6 @@ func (row Row) guestWarnings() (found []Warning) {
 			Or("if the guest is off or the host is gone, run `guest start` at a hypervisor, or `guest retire --force`")
 		w := row.warning(condition.GuestUnwatched, do, "host %s does not report on its guest, which may be off, paused or unprotected", g.Host)
 		found = append(found, w.because(g.Host))
-	}
-	// A node of release 0.4.0 names the unprotected disks only in the directory's contents, and not in the guest's status.
-	if row.contents != nil {
-		g.Unprotected = cmp.Or(g.Unprotected, strings.ReplaceAll(row.contents.UnprotectedDisks, "`", "'"))
 	}
 	if g.Unprotected != "" {
 		do := hints.Do("run `guest protect` for the guest again at its hypervisor, with --skip for a disk that needs no protection").

@@ -221,7 +221,6 @@ func (m Map) hindranceAdvice(h api.Hindrance, site string, rows []Row) hints.Adv
 		shorten := each("shorten it", sparesNone, "mirror", "set", "--delay", "AGE")
 		return slices.Concat(look, shorten)
 	case api.HindranceUnexplained:
-		// The advice is `mirror status`, because `status` of a release up to 0.5.0 says OK for a paused replica.
 		return hints.Do("see the state of its replicas at that site", at.Step("mirror", "status", cmp.Or(at.Pool, pool)))
 	default:
 		return hints.Do("see the cause and its remedy at that site", at.Step("status"))
@@ -243,9 +242,6 @@ func (row Row) lagWarnings() []Warning {
 	var h api.Hindrance
 	if row.Hindrance != nil {
 		h = *row.Hindrance
-	}
-	if row.isPaused() { // a host of a release up to 0.5.0 names no hindrance
-		h.Kind = api.HindrancePaused
 	}
 	var why string
 	switch h.Kind {

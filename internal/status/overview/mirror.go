@@ -198,9 +198,6 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 		Conflicts: s.Conflicts, Replaced: s.Replaced, Replaces: s.Replaces, Broken: s.Broken, Successor: s.Successor,
 		Hindrance: s.Hindrance, forcedOver: s.ForcedOver,
 	}
-	if s.Split != nil { // a host up to release 0.5.0 may advise giving up a side that guests use, so correct that
-		m.Split = SparingUse(*s.Split)
-	}
 	if r := s.Replaces; r != nil && r.Sides == nil { // the replaced site is still away
 		m.Replaces = nil
 		m.lostSite = r.Site

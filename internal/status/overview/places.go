@@ -38,8 +38,6 @@ func (m Map) IsHere(at hints.Place) bool {
 	case at.URL == "":
 		return at.Site == m.Site.Name
 	}
-	// A site of release 0.1.0 or 0.2.0 does not report its address. But its commands name only its own address or a
-	// peer's, and the peers were ruled out above.
 	return m.Site.Endpoint.URL == "" || ShareAddress(at.URL, m.Site.Endpoint.URL)
 }
 

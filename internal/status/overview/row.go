@@ -122,7 +122,10 @@ func (row Row) allWarnings() []Warning {
 		return slices.Concat(found, row.damageWarnings(), row.clusterWarnings())
 	}
 
-	if w, unhealthy := row.stateWarning(); unhealthy {
+	switch w, unhealthy := row.stateWarning(); {
+	case unhealthy && row.State != SplitBrain && row.FullDisk == "" && row.diagnosis.HasErrno(syscall.EMFILE):
+		found = append(found, fileLimitWarning(cmp.Or(row.diagnosis.Cause, row.Error)))
+	case unhealthy:
 		found = append(found, w.because(row.stateReason()))
 	}
 	found = slices.Concat(found,
@@ -144,10 +147,6 @@ func (row Row) allWarnings() []Warning {
 	if row.HistoryNearlyFull {
 		do := hints.Do("give it more space, or keep less; see what it takes", hints.Here("history", row.Directory))
 		found = append(found, row.warning(condition.HistoryNearlyFull, do, "its history is short of space, so the oldest part is dropped early"))
-	}
-
-	for i, w := range found {
-		found[i] = mergeFileLimit(w)
 	}
 	return found
 }
@@ -240,7 +239,7 @@ func (row Row) stateWarning() (Warning, bool) {
 	case row.State == Stalled && row.Ahead != nil: // reported by a follower, which sees only its neighbors
 		do := hints.Do("look at each site up to the primary, and the links between them")
 		return row.warning(condition.ReplicaStalled, do, "stalled: %s", row.Error), true
-	case row.State == Stalled && row.failedAtItsNode():
+	case row.State == Stalled && row.diagnosis != nil: // it has a node, which fails to open it
 		do := row.errorHintOr(hints.Do("it is tried again by itself; if it stays, look at what it names and the log of its node"))
 		return row.warning(condition.DirectoryStalled, do, "stalled: %s", row.Error), true
 	case row.State == Stalled:
@@ -397,15 +396,12 @@ func (row Row) quarantineHint() hints.Advice {
 		Map{Peers: row.peers}.moveOf(replica.Site, "failover", hints.Directory(row.Directory), nil, "--dry-run"))
 }
 
-// mergeFileLimit replaces a warning caused by too many open files with one about that limit, which is identical for
-// every directory. It returns any other warning unchanged.
-func mergeFileLimit(w Warning) Warning {
-	_, limit, found := strings.Cut(w.Message, syscall.EMFILE.Error())
-	if !found {
-		return w
-	}
-	limit, _, _ = strings.Cut(limit, ";") // what follows is about one directory
-	return Warn(condition.LimitReached,
-		Named("open files"), syscall.EMFILE.Error()+limit+"; not every directory can be opened",
+// openFiles is the subject of [fileLimitWarning].
+const openFiles = "open files"
+
+// fileLimitWarning reports that a process has too many open files. example is the error of one directory, which names
+// the limit. [Merge] keeps only one such warning.
+func fileLimitWarning(example string) Warning {
+	return Warn(condition.LimitReached, Named(openFiles), "not every directory can be opened: "+example,
 		hints.Do("raise LimitNOFILE of the unit, or ulimit -n where the process is started, and start it again"))
 }

@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/condition"
 )
@@ -194,11 +195,18 @@ func TestTooManyFilesAreToldOnce(t *testing.T) {
 	var found []Warning
 	for _, name := range []string{"vms/a", "vms/b"} {
 		why := vfs.ExplainFileLimit(fmt.Errorf("open %s/meta.db: %w", name, syscall.EMFILE))
-		found = append(found, RowOf(api.Directory{Name: name, State: Stalled, Error: why.Error() + "; `tidemark x` helps " + name}, nil).Warnings()...)
+		why = hints.Errorf("%w; `%s` helps", why, hints.Here("x", name))
+		found = append(found, RowOf(api.Directory{Name: name, State: Stalled, Error: why.Error(), Diagnosis: hints.Diagnose(why)}, nil).Warnings()...)
 	}
 	other := Recorded(condition.ReplicaLagging, "vms/c", "", "")
 	got := Merge(append([]Warning{other}, found...))
 	if len(got) != 2 || got[0].Rank != condition.Grave || !strings.Contains(got[0].Message, "this process may have") || !strings.Contains(got[0].Do, "LimitNOFILE") || !reflect.DeepEqual(got[1], other) {
 		t.Errorf("%+v", got)
+	}
+
+	named := fmt.Errorf("image %q: %w", syscall.EMFILE.Error(), syscall.EIO)
+	got = RowOf(api.Directory{Name: "vms/d", State: Stalled, Error: named.Error(), Diagnosis: hints.Diagnose(named)}, nil).Warnings()
+	if len(got) != 1 || got[0].Condition != condition.DirectoryStalled {
+		t.Errorf("an error that only has the words: %+v", got)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"syscall"
 
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
@@ -130,6 +131,9 @@ func (row Row) omissionWarnings() (found []Warning) {
 func (row Row) warnOfSchedules(c condition.Name, messages []string, first *hints.Diagnosis) []Warning {
 	if len(messages) == 0 {
 		return nil
+	}
+	if first.HasErrno(syscall.EMFILE) {
+		return []Warning{fileLimitWarning(messages[0])}
 	}
 	show := hints.Here("schedule", "list", row.Directory)
 	diagnosis := first.OrRead(messages[0])

@@ -98,11 +98,7 @@ func SharedWarnings(rows []Row, m Map, contacts api.Contacts, now time.Time) []W
 
 	var found []Warning
 	for _, cause := range causes {
-		w := cause.warning(affected[cause], rows, m, contacts, now)
-		if cause.state == api.ReplicaSilent && needsItsPairingKey(contacts, cause.of) {
-			w = w.advising(w.Remedies.Or("if it has gone back to release 0.3.0 or earlier, remove the peer there, and import a new token"))
-		}
-		found = append(found, w)
+		found = append(found, cause.warning(affected[cause], rows, m, contacts, now))
 	}
 
 	// A site that is reported as silent gets no second warning, unless it has an error in reaching this one.
@@ -110,15 +106,6 @@ func SharedWarnings(rows []Row, m Map, contacts api.Contacts, now time.Time) []W
 		return affected[sharedCause{api.ReplicaSilent, p.Site}] != nil && p.BackError == ""
 	})
 	return append(found, PeerWarnings(contacts, now)...)
-}
-
-// needsItsPairingKey reports whether a peer would stay locked out of this site if it went back to a release without
-// pairing keys. That applies to a peer that only receives and whose site key is refused here. This site would notice
-// the downgrade of any other peer by asking for its version, but it has no address of a peer that only receives.
-func needsItsPairingKey(contacts api.Contacts, site string) bool {
-	return slices.ContainsFunc(contacts.Peers, func(p api.Contact) bool {
-		return p.Site == site && p.State == api.ReceivesOnly && p.SiteKeyRefused
-	})
 }
 
 // warning returns the one warning for a problem with a site or a pool. rows are the directories that have the problem.
@@ -203,7 +190,7 @@ func silenceWarning(site string, rows []Row, m Map, contacts api.Contacts, now t
 	if len(unreplicated) > 0 {
 		w.Message += "; its replica does not follow " + directoryNames(unreplicated)
 	}
-	if len(stalled) == 0 { // up to release 0.5.0, a replica that is paused or needs a resync is silent too
+	if len(stalled) == 0 { // the site may run, and only its replicas be silent
 		return w.advising(append(seeWhy, w.Remedies...))
 	}
 

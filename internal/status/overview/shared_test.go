@@ -102,17 +102,7 @@ func TestSharedHintsAreWholeCommands(t *testing.T) {
 	}
 }
 
-func TestSilentFollowerMayLackItsPairingKey(t *testing.T) {
-	rows := []Row{primaryWith("vms/a", api.Replica{Site: "west", State: api.ReplicaSilent})}
-	for state, want := range map[api.ContactState]bool{api.ReceivesOnly: true, api.Unreachable: false} {
-		contacts := api.Contacts{Peers: []api.Contact{{Site: "west", SiteKeyRefused: true, Reach: api.Reach{State: state}}}}
-		if got := SharedWarnings(rows, Map{}, contacts, time.Now()); len(got) != 1 || strings.Contains(got[0].Do, "import a new token") != want {
-			t.Errorf("%s: %+v", state, got)
-		}
-	}
-}
-
-// A replica that is paused or needs a resync is silent too, and only its own site can tell.
+// Only its own site can tell why a replica is silent.
 func TestSilentReplicaIsLookedUpAtItsSite(t *testing.T) {
 	rows := []Row{primaryWith("vms/a", api.Replica{Site: "west", State: api.ReplicaSilent})}
 	got := SharedWarnings(rows, Map{}, api.Contacts{}, time.Now())

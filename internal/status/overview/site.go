@@ -57,8 +57,6 @@ func fullStream(s api.FullStream) Warning {
 	switch fault.Code(s.Code) {
 	case fault.Denied:
 		remedy = "give the NATS server the users that `access users` of this release prints, and reload it"
-	case fault.VersionMismatch:
-		remedy = "upgrade the process of that earlier release, or stop it"
 	case fault.NotReady:
 		remedy = "start the notifier service of a node"
 	}

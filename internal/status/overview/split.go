@@ -52,7 +52,7 @@ func SidesFor(s *api.Split, keep string) (kept, givenUp api.SplitSide) {
 // choice is advised if it loses no changes. Neither side is advised if it would lose changes, if both sides are in use,
 // or if the users of that side are unknown. s.Keep is then empty, and s.Why says why.
 func SparingUse(s api.Split) *api.Split {
-	choices := SplitChoices(&s)
+	choices := slices.Clone(s.Choices)
 	if len(choices) < 2 {
 		return &s
 	}
@@ -89,7 +89,7 @@ func changesText(side api.SplitSide) string {
 		return "an unknown amount at " + side.Site
 	case side.Entries == 0:
 		return "nothing at " + side.Site + ": 0s, 0B"
-	case side.Writes.Until == 0 && side.Objects == 0: // release 0.3.0 reports no times
+	case side.Writes.Until == 0 && side.Objects == 0: // no data has changed
 		return fmt.Sprintf("0s of writes and %s of other changes at %s", quantity.Size(side.Bytes), side.Site)
 	}
 	return fmt.Sprintf("%s of writes, %s, at %s", PeriodText(side.Writes), quantity.Size(side.Bytes), side.Site)
@@ -122,10 +122,10 @@ func FailbackHint(directory string, s *api.Split) hints.Advice {
 // only shows both.
 func (row Row) splitHint() hints.Advice {
 	s := row.Split
-	if s == nil || len(s.Resolve) == 0 {
+	if s == nil || len(s.Choices) == 0 {
 		return hints.Do("see how", row.show("").Steps...)
 	}
-	choices := lists.Map(SplitChoices(s), func(c api.SplitChoice) hints.Remedy { return c.Remedy })
+	choices := lists.Map(s.Choices, func(c api.SplitChoice) hints.Remedy { return c.Remedy })
 	if s.Keep == "" {
 		return slices.Insert(choices, 0, row.show("shows both sides: "+cmp.Or(s.Why, "compare them first")))
 	}

@@ -5,7 +5,12 @@ import (
 	"testing"
 
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 )
+
+func keeping(site, directory string) api.SplitChoice {
+	return api.SplitChoice{Keep: site, Steps: hints.Line{hints.Here("mirror", "resync", "--keep", site, directory)}}
+}
 
 func TestAdviceSparesTheSideInUse(t *testing.T) {
 	idle := api.SplitSide{Primary: true, UsersKnown: true}
@@ -21,12 +26,12 @@ func TestAdviceSparesTheSideInUse(t *testing.T) {
 		"and west has changes":    {used, changed, "", "east"},
 		"both are used":           {used, used, "", "west"},
 		"the replica fell silent": {api.SplitSide{Silent: true}, idle, "", "west"},
-		"east is silent, or old":  {api.SplitSide{Primary: true}, idle, "", "west"},
+		"east is silent":          {api.SplitSide{Primary: true}, idle, "", "west"},
 	} {
 		c.east.Site, c.west.Site = "east", "west"
-		asOfV050 := []string{"tidemark mirror resync --keep west vms/a", "tidemark mirror resync --keep east vms/a"}
 		for _, s := range []api.Split{{Ours: c.east, Theirs: c.west}, {Ours: c.west, Theirs: c.east}} {
-			s.Keep, s.Resolve = "west", asOfV050
+			s.Keep = "west"
+			s.SetChoices(keeping("west", "vms/a"), keeping("east", "vms/a"))
 			if got := SparingUse(*SparingUse(s)); got.Keep != c.keep || !strings.Contains(got.Resolve[0], c.first) {
 				t.Errorf("%s, at %s: keeps %q, and offers %q", name, s.Ours.Site, got.Keep, got.Resolve)
 			}

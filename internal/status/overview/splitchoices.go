@@ -59,7 +59,7 @@ func (g Splits) all(match func(Mirror) bool) bool { return lists.Count(g, match)
 // choice returns the way to resolve the directory's split brain that keeps the history of the site keep. The result has
 // no steps if no such way is offered.
 func (m Mirror) choice(keep string) api.SplitChoice {
-	c, _ := lists.Find(SplitChoices(m.Split), func(c api.SplitChoice) bool { return c.Keep == keep })
+	c, _ := lists.Find(m.Split.Choices, func(c api.SplitChoice) bool { return c.Keep == keep })
 	return c
 }
 
@@ -135,7 +135,7 @@ func (g Splits) Choices(all []Mirror) hints.Advice {
 	forAll := g.Keep()
 	for _, m := range g {
 		keep := cmp.Or(forAll, m.Split.Keep)
-		for _, c := range SplitChoices(m.Split) {
+		for _, c := range m.Split.Choices {
 			if forAll == "" && keep != "" && c.Keep != keep { // not advised; the status of the single directory still offers it
 				continue
 			}

@@ -12,7 +12,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 // Usage is what takes the space of a site's nodes. Pools and directories are summed over all their copies at the site.
@@ -89,16 +88,13 @@ type usageReply struct {
 	err    error
 }
 
-// UsageUnsupported is the [NodeUsage].Error of a node of an earlier release.
-const UsageUnsupported = "it runs release 0.2.0 or earlier, which does not report its usage"
-
 // problem returns why the reply has no usage, or "".
 func (r usageReply) problem() string {
 	switch {
 	case r.err == nil && r.report.Usage != nil:
 		return ""
-	case r.err == nil, rpc.IsUnknownField(r.err):
-		return UsageUnsupported
+	case r.err == nil:
+		return "its " + r.Service + " service reports no usage"
 	case fault.CodeOf(r.err) == fault.Timeout:
 		return "its " + r.Service + " service does not answer"
 	}

@@ -80,11 +80,10 @@ func TestUsageNamesTheNodesThatItLacks(t *testing.T) {
 	for _, n := range sumUsage(m, []usageReply{
 		answered("well", "journal", api.Usage{}),
 		failed("dead", fault.New(fault.Timeout, "no service answers: %w", nats.ErrNoResponders)),
-		failed("old", fault.New(fault.Usage, `request to tidemark.api.report.old.journal: json: unknown field "usage"`)),
 	}, "").Nodes {
 		got = append(got, fmt.Sprint(n.Node, " ", n.TotalBytes, " ", n.Error))
 	}
-	want := "dead 0 its journal service does not answer|old 0 " + UsageUnsupported + "|silent 0 its replayer service fell silent|stopped 0 it does not run|well 9000 "
+	want := "dead 0 its journal service does not answer|silent 0 its replayer service fell silent|stopped 0 it does not run|well 9000 "
 	if strings.Join(got, "|") != want {
 		t.Errorf("%q", got)
 	}

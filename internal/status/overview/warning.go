@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"tidemark/events"
 	"tidemark/internal/proto/hints"
@@ -77,8 +78,12 @@ func (row Row) warning(c condition.Name, do hints.Advice, format string, args ..
 func Merge(all []Warning) []Warning {
 	seen := make(map[Attention]bool, len(all))
 	once := slices.DeleteFunc(all, func(w Warning) bool {
-		known := seen[w.Attention]
-		seen[w.Attention] = true
+		key := w.Attention
+		if w.Condition == condition.LimitReached && w.What == openFiles {
+			key.Message = "" // each quotes the error of another directory
+		}
+		known := seen[key]
+		seen[key] = true
 		return known
 	})
 	order := func(w Warning) condition.Rank {
@@ -89,4 +94,23 @@ func Merge(all []Warning) []Warning {
 	}
 	slices.SortStableFunc(once, func(x, y Warning) int { return cmp.Compare(order(x), order(y)) })
 	return once
+}
+
+// Recorded rebuilds a warning from the form in which an event, or the record of sent messages, stores it. That form has
+// only texts: what is the subject, and do is the remedy.
+func Recorded(c condition.Name, what, message, do string) Warning {
+	// The subject is the one whose text equals what, or else just that name.
+	about := Named(what)
+	_, name, _ := strings.Cut(what, " ")
+	for _, s := range []Subject{{Kind: OfThisSite}, {Kind: OfNATS}, {Kind: OfSite}, {OfSite, name}, {OfPool, name}} {
+		if s.String() == what {
+			about = s
+		}
+	}
+	w := Warn(c, about, message, nil)
+	w.Do = do
+	if do != "" {
+		w.Remedies = hints.Advice{hints.ReadRemedy(do)}
+	}
+	return w
 }

@@ -135,7 +135,7 @@ func siteExamples() examples {
 			})
 		},
 		condition.ControlStreamFull: func(e *example) {
-			e.Map.Site.FullStreams = []api.FullStream{{Stream: "DIRECTORIES", Bytes: 60 << 20, MaxBytes: 64 << 20, Code: "version_mismatch", Reason: "node east2 runs an earlier release"}}
+			e.Map.Site.FullStreams = []api.FullStream{{Stream: "DIRECTORIES", Bytes: 60 << 20, MaxBytes: 64 << 20, Code: "not_ready", Reason: "no notifier runs"}}
 		},
 		condition.DiskFilling: func(e *example) {
 			e.Reports.Disks = map[string]api.Disk{"east": {TotalBytes: 500 * gib, FreeBytes: 20 * gib, ReserveBytes: gib, Growth: 1 << 20, FullIn: 19000, Observed: 7200}}

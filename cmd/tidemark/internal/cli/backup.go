@@ -132,9 +132,6 @@ With --wait the command prints the backup, and fails if the job does.`,
 			c.allowFreeze()
 		}
 		job, err := runRepoJob(ctx, r, name, api.BackupCreate, request, wait)
-		if rpc.IsUnknownField(err) {
-			return fault.New(fault.Busy, "directory %s is hosted by a release that cannot make a full backup or a frozen one: upgrade its node", name)
-		}
 		if err != nil {
 			return err
 		}
@@ -251,8 +248,6 @@ with 1 if there are any. It also passes over a lost segment of a continuous back
 		}
 		job, err := runRepoJob(ctx, r, name, api.BackupRestore, request, wait || request.Salvage)
 		switch {
-		case rpc.IsUnknownField(err):
-			return fault.New(fault.Busy, "directory %s is hosted by a release without --salvage: upgrade its node", name)
 		case job.Backup != nil && job.Backup.LostBytes > 0:
 			showErr := c.Show(job, func(t *term.Table) { lostRows(t, *job.Backup) })
 			return cmp.Or(showErr, err)
@@ -283,9 +278,6 @@ func (r repoClient) prepareRestore(ctx context.Context, request api.BackupRestor
 			err = fmt.Errorf("%w; add --salvage to restore all that is readable", err)
 		} else {
 			found, err = api.RepoList.At(r.name).Call(ctx, r.repo(), api.BackupListRequest{ID: request.ID, Salvage: true})
-			if rpc.IsUnknownField(err) {
-				return fault.New(fault.Busy, "the nodes with repository %s run a release that cannot salvage past a lost index: upgrade them", r.name)
-			}
 		}
 	}
 	if fault.CodeOf(err) == fault.Corrupt {

@@ -31,7 +31,7 @@ A node also looks on SIGHUP, and when it is asked for a name that it does not kn
 			if err != nil {
 				return err
 			} else if len(nodes) == 0 {
-				return fault.New(fault.Timeout, "no node that hosts directories answers (releases up to 0.3.0 need a restart for a new repository)")
+				return fault.New(fault.Timeout, "no node that hosts directories answers")
 			}
 			var problems []string
 			for _, n := range nodes {

@@ -237,7 +237,6 @@ It is a job: see 'tidemark job'.
 			if async || pacing != (api.Pacing{}) {
 				return runFlattenJob(ctx, c, name, pacing, async)
 			}
-			// Unlike the request for a job, this one is accepted by hosts of every release.
 			host := c.withProgress(name.DirectoryName, "flattening "+name.String())
 			image, err := api.ImageFlatten.Call(ctx, host, api.ImageRequest{Image: name.Image})
 			if err != nil {

@@ -243,7 +243,7 @@ func TestPrintedCommandsWorkWithKeysAndTLS(t *testing.T) {
 	atWest.await("tidemark mirror status vms/c", `^vms/c +primary +west`)
 }
 
-// Scripts for release 0.2.0 run the commands of a status with one key for all sites.
+// A script may run the commands of a status with one key for all sites.
 func TestPrintedCommandsWorkWithASharedKey(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

@@ -38,8 +38,7 @@ snapshots. Blocks that two of them share are freed by neither alone.
 LEFT OVER lists the folders that only you delete, below each node's data folder:
 what repairs have moved away, and copies of directories that are gone.
 
-If a node does not answer, the rest is shown and the exit code is 6. It is 5 if
-a node runs a release that does not report its usage.`,
+If a node does not answer, the rest is shown and the exit code is 6.`,
 		RunE: c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
 			only, err := admin.ParseFilter(args)
 			if err != nil {
@@ -97,19 +96,15 @@ func fetchUsage(ctx context.Context, c *cli, s *admin.Client, only admin.Scope, 
 // incompleteUsage returns an error that names the nodes whose figures are missing, if there are any.
 func incompleteUsage(nodes []overview.NodeUsage) error {
 	var problems []string
-	code := fault.VersionMismatch // unless a node fails for another reason than its release
 	for _, n := range nodes {
 		if n.Error != "" {
 			problems = append(problems, "node "+n.Node+": "+n.Error)
-		}
-		if n.Error != "" && n.Error != overview.UsageUnsupported {
-			code = fault.Timeout
 		}
 	}
 	if len(problems) == 0 {
 		return nil
 	}
-	return fault.New(code, "the figures are incomplete: %s", strings.Join(problems, "; "))
+	return fault.New(fault.Timeout, "the figures are incomplete: %s", strings.Join(problems, "; "))
 }
 
 // usageRows prints the tables of `df`: the free space of each node, what the nodes, pools and directories use, and the

@@ -17,7 +17,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 func newHistory(c *cli) *cobra.Command {
@@ -184,9 +183,7 @@ func showAround(
 	}
 
 	around, err := api.PastAround.Call(ctx, api.Watch(s.Host(d), c.timeout, nil), request)
-	if rpc.IsUnknownField(err) {
-		return fault.New(fault.VersionMismatch, "node %s runs release 0.2.0, which knows neither --step nor --image", d.Node)
-	} else if err != nil {
+	if err != nil {
 		return err
 	}
 	around.Minutes = term.List(around.Minutes)

@@ -322,8 +322,7 @@ const featureHelp = `. There are three:
              cluster file systems. Without it a second writer is refused.
 
 Turning local on or off copies the image, which keeps its content at this site. No
-client may have the image open. Neither local nor shared can be enabled while a known
-replica runs a version that lacks it.`
+client may have the image open.`
 
 func newImageFeature(c *cli) *cobra.Command {
 	newToggle := func(verb, short string, enabled bool) *cobra.Command {

@@ -20,7 +20,6 @@ import (
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/transfer/journalio"
 )
@@ -458,17 +457,14 @@ replicas are not affected.`,
 
 			// Say what the reset gives up, and then reset.
 			lost, err := api.JournalLoss.Call(ctx, c.withProgress(name, "reading the journal of "+name.String()), api.Nothing{})
-			if err == nil {
-				c.Infof("%s: %s", name, resetLossText(lost))
-			} else if !rpc.IsNoResponder(err) { // release 0.1.0 does not serve this request
+			if err != nil {
 				return err
 			}
+			c.Infof("%s: %s", name, resetLossText(lost))
 
 			host := c.withProgress(name, "keeping the journal of "+name.String())
 			reply, err := api.JournalReset.Call(ctx, host, api.JournalResetRequest{Discard: discard})
-			if fault.CodeOf(err) == fault.Usage {
-				return fault.New(fault.NotReady, "the journal of %s is left as it is: its node runs an earlier version, which does not keep old journals; update that first", name)
-			} else if err != nil {
+			if err != nil {
 				return err
 			}
 			switch {

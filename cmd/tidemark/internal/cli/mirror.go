@@ -19,7 +19,6 @@ import (
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 )
 
@@ -324,9 +323,7 @@ func newMirrorSet(c *cli) *cobra.Command {
 		}
 		request := requestedSettings(cmd.Flags(), name)
 		d, err := c.mirrorSet(ctx, s, request, synchronous)
-		if request.Retain != nil && rpc.IsUnknownField(err) {
-			return fault.New(fault.VersionMismatch, "a node of this site runs an earlier release, which retains nothing: upgrade every node first")
-		} else if err != nil {
+		if err != nil {
 			return err
 		}
 		changesEither := request.Delay != nil || request.AutoResync != nil
@@ -540,9 +537,6 @@ source that does not answer; a --timeout other than the default can shorten that
 				request.SilenceSeconds = c.timeout.Seconds()
 			}
 			v, err := api.MirrorVerify.Call(ctx, host, request)
-			if rpc.IsUnknownField(err) { // releases up to 0.3.0 do not know SilenceSeconds
-				v, err = api.MirrorVerify.Call(ctx, host, api.VerifyRequest{Repair: repair})
-			}
 			if err != nil {
 				return err
 			}

@@ -202,7 +202,7 @@ func sampleSplit() *api.Split {
 		Peer: "west", Common: events.At(4097, 3), CommonExact: true, CommonTime: at,
 		Ours: api.SplitSide{Site: "east", Primary: true, End: events.At(4097, 35), Entries: 32, Bytes: 8 << 20, Objects: 2},
 		Theirs: api.SplitSide{
-			Site: "west", Primary: true, End: events.At(8194, 1), Entries: 1, Bytes: 100, Objects: 1,
+			Site: "west", Primary: true, End: events.At(8194, 1), Entries: 1, Bytes: 100, Objects: 1, Promoted: at,
 			Tags: []api.SplitTag{{Tag: 8194, Reason: events.TagForced, Site: "west", At: at}},
 		},
 		Resolve: []string{"tidemark --nats-url nats://127.0.0.1:4222 mirror resync --keep west --keep-refused vms/a # keeps the history of west"},

@@ -12,7 +12,6 @@ import (
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
-	"tidemark/internal/proto/rpc"
 )
 
 func newMirrorRemove(c *cli) *cobra.Command {
@@ -43,11 +42,7 @@ nothing. --ended deletes only such a replica or, with a tree, all of them that
 			case r.Ended:
 				removeEnded := func(name events.DirectoryName) error {
 					r.DirectoryName = name
-					err := api.MirrorRemove.Do(ctx, s, r)
-					if rpc.IsUnknownField(err) {
-						return fault.New(fault.VersionMismatch, "a node of this site runs a release that cannot free an ended replica: upgrade every node first")
-					}
-					return err
+					return api.MirrorRemove.Do(ctx, s, r)
 				}
 				return c.eachEnded(ctx, s, admin.Scope{DirectoryName: name, Tree: tree}, "removed", removeEnded)
 			case tree && r.Force:

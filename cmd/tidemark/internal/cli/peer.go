@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -18,7 +16,6 @@ import (
 	"tidemark/internal/auth/invite"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/fileio"
-	"tidemark/internal/base/privatefile"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/api"
@@ -178,34 +175,19 @@ func attentionRows(t *term.Table, warnings []overview.Warning) {
 
 func newTokenCreate(c *cli) *cobra.Command {
 	expires := defaultTokenExpiry
-	var out, authorityFile string
+	var out string
 	cmd := &cobra.Command{
 		Use: "create-token POOL", Short: "Create a secret token that lets another site become a peer", Args: takes(1, 1),
 		Long: `Creates a token for one other site, and enables mirroring of the pool. The token is a
 secret: --out writes it to a file that only you can read, and replaces an existing file.
 
 At a site that serves with --listen, the token also carries the site's certificate
-authority, so the other site needs nothing else. Release 0.2.0 cannot read such a
-token: --ca-out writes the authority to a file instead, which that site's serve takes
-as --nats-ca.`,
+authority, so the other site needs nothing else.`,
 		RunE: c.request(named(admin.ParsePool, func(ctx context.Context, s *admin.Client, pool api.Pool, _ []string) error {
 			if expires <= 0 {
 				return fault.New(fault.Usage, "expires %s: it must be more than zero", expires)
 			}
-			authority, err := siteAuthority(ctx, s)
-			if err != nil {
-				return err
-			}
 			request := api.PeerTokenRequest{Pool: pool.Pool, Expires: expires}
-			if authority != "" { // set even if false, so that a node of release 0.2.0 refuses the request: see createToken
-				request.OmitAuthority = new(authorityFile != "")
-			}
-			if authorityFile != "" {
-				if err := c.saveAuthority(authority, authorityFile, out); err != nil {
-					return err
-				}
-			}
-
 			if out != "-" {
 				return c.saveToken(ctx, s, request, out)
 			}
@@ -221,71 +203,16 @@ as --nats-ca.`,
 	}
 	cmd.Flags().Var((*flagvalue.Expiry)(&expires), "expires", "how long the token can be imported, or the date and time at which it expires")
 	cmd.Flags().StringVar(&out, "out", "-", "`file` to write the token to, with mode 0600; - for standard output")
-	cmd.Flags().StringVar(&authorityFile, "ca-out", "", "`file` to write the site's authority to, in place of the token: for a peer of release 0.2.0")
 	return cmd
 }
 
-// siteAuthority returns the certificate of the site's own certificate authority, or "" if the site has none. It asks
-// all nodes, and not just one, because a node of release 0.2.0 does not know of the authority.
-func siteAuthority(ctx context.Context, s *admin.Client) (string, error) {
-	b, err := s.Connect()
-	if err != nil {
-		return "", err
-	}
-	// LogDamaged is used only because every node answers it, and includes its endpoint. An error is ignored here: if
-	// the site cannot be reached, the request for the token reports that.
-	nodes, _ := api.LogDamaged.Call(ctx, b.Conn(), api.Nothing{})
-	for _, node := range nodes {
-		if node.Log != nil && node.Log.Endpoint.Authority != "" {
-			return node.Log.Endpoint.Authority, nil
-		}
-	}
-	return "", nil
-}
-
-// saveAuthority writes authority, the certificate of the site's own certificate authority, to the file path that
-// --ca-out names. It refuses the path of the peer token's file, tokenPath, and fails if the site has no such
-// certificate.
-func (c *cli) saveAuthority(authority, path, tokenPath string) error {
-	info, err := os.Lstat(path)
-	isOtherThanFile := path == "-" || (err == nil && !info.Mode().IsRegular())
-	if isOtherThanFile || filepath.Clean(path) == filepath.Clean(tokenPath) {
-		return fault.New(fault.Usage, "--ca-out %q: name a regular file, and not the token's", path)
-	}
-	if authority == "" {
-		return fault.New(fault.Usage, "--ca-out: the site has no authority of its own, so every release can read its tokens: leave the flag out")
-	}
-
-	err = privatefile.Replace(path, authority)
-	if err == nil {
-		err = os.Chmod(path, 0o644) // it is no secret
-	}
-	if err != nil {
-		return fault.New(fault.Usage, "--ca-out %s: %w", path, fileio.WithoutPath(err))
-	}
-	c.Infof("authority written to %s: the other site's serve needs it as --nats-ca", path)
-	return nil
-}
-
-// tokenAttempts is far more requests than it takes to reach a certain node, as each goes to a random one.
-const tokenAttempts = 200
-
-// createToken requests the secret token with which another site becomes a peer. Each request goes to a random node. A
-// node of release 0.2.0 would make a token that lacks the key and the certificate authority that the newer nodes
-// require. Such a node rejects the request's field OmitAuthority as unknown, so createToken repeats the request until a
-// newer node gets it.
+// createToken requests the secret token with which another site becomes a peer.
 func (c *cli) createToken(ctx context.Context, s *admin.Client, request api.PeerTokenRequest) (api.PeerTokenReply, error) {
-	for range tokenAttempts {
-		reply, err := api.PeerToken.Call(ctx, s, request)
-		if refusesOmitAuthority(err) {
-			continue
-		}
-		if reply.Enabled {
-			c.Infof("mirroring of pool %s is now on", request.Pool)
-		}
-		return reply, err
+	reply, err := api.PeerToken.Call(ctx, s, request)
+	if reply.Enabled {
+		c.Infof("mirroring of pool %s is now on", request.Pool)
 	}
-	return api.PeerTokenReply{}, fault.New(fault.VersionMismatch, "the policy service runs a version that makes no tokens for --listen: upgrade it first")
+	return reply, err
 }
 
 // saveToken creates the secret token with which another site becomes a peer, and writes it to path. It prepares the
@@ -330,7 +257,7 @@ its replicas cannot be promoted.`,
 				Pool: pool.Pool, Token: token, Direction: way, RemotePool: remotePool,
 			})
 			if fault.ReasonOf(err) == fault.UnreadableToken {
-				return fmt.Errorf("%w: copy the whole line; if a node here runs release 0.2.0 or earlier, create the token with --ca-out", err)
+				return fmt.Errorf("%w: copy the whole line", err)
 			} else if err != nil {
 				return err
 			}

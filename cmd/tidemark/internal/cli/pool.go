@@ -105,8 +105,7 @@ func poolRows(t *term.Table, pools ...api.Pool) {
 	}
 }
 
-// scrubEveryText formats a pool's scrub interval as --scrub-every accepts it. seconds is nil if the site runs an
-// earlier release, which never scrubs.
+// scrubEveryText formats a pool's scrub interval as --scrub-every accepts it.
 func scrubEveryText(seconds *float64) string {
 	const day = 24 * 60 * 60
 	switch {

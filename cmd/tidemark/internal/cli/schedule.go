@@ -20,7 +20,6 @@ import (
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 )
 
@@ -44,7 +43,7 @@ func (c *cli) requestSchedule(
 		if err := schedule.CheckName(args[1]); err != nil {
 			return err
 		}
-		return admin.ExplainNoSchedules(f(ctx, s, scope, args[1]))
+		return f(ctx, s, scope, args[1])
 	})
 }
 
@@ -186,9 +185,7 @@ func createSchedule(ctx context.Context, c *cli, s *admin.Client, scope admin.Sc
 	default:
 		err = callSchedule(ctx, c, s, scope, api.ScheduleCreate, r)
 	}
-	if rpc.IsUnknownField(err) && r.Settings.Backup.ContinuousSeconds != 0 {
-		return fault.New(fault.Busy, "a node of this site has a release without --continuous: upgrade it")
-	} else if err != nil {
+	if err != nil {
 		return err
 	}
 

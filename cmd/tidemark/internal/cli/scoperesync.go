@@ -209,7 +209,7 @@ func (c resyncChoice) checkOneDirection(all []overview.Mirror) error {
 		skipped, _ := c.skip(m)
 		switch {
 		case skipped != "" || m.Split == nil:
-		case promotedHereLast(m.Split):
+		case m.Split.Ours.Promoted > m.Split.Theirs.Promoted:
 			hereLast = append(hereLast, m.Directory)
 		default:
 			thereLast = append(thereLast, m.Directory)
@@ -233,20 +233,6 @@ func resyncStake(m overview.Mirror, kept bool) string {
 		return "gives up " + what + ", and keeps it as conflict images"
 	}
 	return "gives up " + what + " for good"
-}
-
-// promotedHereLast reports whether, in a split brain, this site was promoted more recently than the other site.
-func promotedHereLast(s *api.Split) bool {
-	last := func(side api.SplitSide) (at events.Instant) {
-		for _, tag := range side.Tags {
-			if slices.Contains([]events.TagReason{events.TagForced, events.TagPromoted}, tag.Reason) {
-				at = tag.At
-			}
-		}
-		// Releases up to 0.3.0 do not send the time of the promotion, but only a side's first tags.
-		return cmp.Or(side.Promoted, at)
-	}
-	return last(s.Ours) > last(s.Theirs)
 }
 
 // skipWithoutSuccessor decides whether the resync of a tree skips a directory that is primary here, or that was demoted

@@ -18,7 +18,6 @@ import (
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 )
 
@@ -66,9 +65,6 @@ overwrites the others' blocks there, for good.`,
 			return err
 		}
 		job, err := api.ScrubStart.Call(reqCtx, s.Host(d), request)
-		if rpc.IsUnknownField(err) {
-			return fault.New(fault.Busy, "directory %s is hosted by a release that has no --trust: upgrade node %s", d.Name, d.Node)
-		}
 		if err != nil {
 			return err
 		}

@@ -17,7 +17,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 // groupHelp explains the two kinds of snapshot names.
@@ -58,9 +57,7 @@ unless --timeout is given.` + groupHelp,
 		RunE: c.requestTarget(func(ctx context.Context, s *admin.Client, t admin.Target) error {
 			r.SnapRequest = api.SnapRequest{Image: t.Image, Snapshot: t.Snapshot}
 			made, err := api.SnapCreate.Call(ctx, s.Host(t.Directory), r)
-			if rpc.IsUnknownField(err) {
-				return fault.New(fault.Busy, "the node that serves %s runs a version without --freeze: update it", t.Directory.Name)
-			} else if err != nil {
+			if err != nil {
 				return err
 			}
 			if t.Image == "" {

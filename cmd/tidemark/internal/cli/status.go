@@ -358,7 +358,7 @@ const (
 	checkNagios checkMode = "nagios"
 )
 
-// Type returns "bool", because the flag was a switch in release 0.1.0.
+// Type returns "bool", because the flag is also a switch.
 func (*checkMode) Type() string { return "bool" }
 
 func (m *checkMode) String() string { return string(*m) }
@@ -412,7 +412,7 @@ func (e pluginStateError) Error() string { return e.state.String() }
 
 // checkResult is the output of status --check.
 type checkResult struct {
-	Site    string `json:"checked,omitempty"` // only if nothing needs attention, as in release 0.1.0
+	Site    string `json:"checked,omitempty"` // only if nothing needs attention
 	State   string `json:"state"`
 	Message string `json:"message"`
 	// Performance is in the format of the Monitoring Plugins' guidelines: label=value;warn;crit;min.
@@ -474,7 +474,7 @@ func (c *cli) showCheck(mode checkMode, status siteStatus, err error) error {
 	}
 
 	if err != nil && mode == checkOwn && c.JSON() {
-		return err // a single JSON document, as in release 0.1.0
+		return err // a single JSON document
 	}
 	showErr := c.Show(result, func(t *term.Table) { t.Line(result.line()) })
 	return cmp.Or(showErr, err)
