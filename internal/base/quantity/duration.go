@@ -8,6 +8,9 @@ import (
 	"time"
 )
 
+// The units of time, in seconds.
+const minute, hour, day = 60, 60 * 60, 24 * 60 * 60
+
 // ParseDuration parses a duration: 90s, 1h30m, 7d, 1.5 h, 2 weeks.
 func ParseDuration(text string) (time.Duration, error) {
 	if d, err := time.ParseDuration(text); err == nil {
@@ -45,7 +48,6 @@ func ParseDuration(text string) (time.Duration, error) {
 
 // unitOfTime returns the length of a unit, given its abbreviation or name.
 func unitOfTime(name string) (time.Duration, bool) {
-	const day = 24 * time.Hour
 	switch name {
 	case "ms":
 		return time.Millisecond, true
@@ -56,14 +58,51 @@ func unitOfTime(name string) (time.Duration, bool) {
 	case "h", "hour", "hours":
 		return time.Hour, true
 	case "d", "day", "days":
-		return day, true
+		return day * time.Second, true
 	case "w", "week", "weeks":
-		return 7 * day, true
+		return 7 * day * time.Second, true
 	}
 	return 0, false
 }
 
-// Seconds formats a duration given in seconds.
+// Seconds formats a duration to a tenth of a second, in a form that [ParseDuration] reads: 1h2m3.4s.
 func Seconds(s float64) string {
 	return time.Duration(s * float64(time.Second)).Round(100 * time.Millisecond).String()
+}
+
+// Age formats a duration roughly, in the largest unit of which there are at least two: 62m.
+func Age(s float64) string {
+	switch {
+	case s >= 2*day:
+		return fmt.Sprintf("%.0fd", s/day)
+	case s >= 2*hour:
+		return fmt.Sprintf("%.0fh", s/hour)
+	case s >= 2*minute:
+		return fmt.Sprintf("%.0fm", s/minute)
+	case s > 0 && s < 1:
+		return "<1s"
+	}
+	return fmt.Sprintf("%.0fs", max(s, 0))
+}
+
+// Spaced formats a duration for a web page, in its two largest units: 1 h 2 min. Below ten seconds it shows tenths.
+func Spaced(s float64) string {
+	twoUnits := func(n int64, unit string, rest int64, restUnit string) string {
+		if rest == 0 {
+			return fmt.Sprintf("%d %s", n, unit)
+		}
+		return fmt.Sprintf("%d %s %d %s", n, unit, rest, restUnit)
+	}
+	switch whole := int64(math.Round(s)); {
+	case s < 10:
+		return fmt.Sprintf("%g s", math.Round(max(s, 0)*10)/10)
+	case whole < minute:
+		return fmt.Sprintf("%d s", whole)
+	case whole < hour:
+		return twoUnits(whole/minute, "min", whole%minute, "s")
+	case whole < day:
+		return twoUnits(whole/hour, "h", whole%hour/minute, "min")
+	default:
+		return twoUnits(whole/day, "d", whole%day/hour, "h")
+	}
 }

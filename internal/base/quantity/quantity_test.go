@@ -61,3 +61,23 @@ func TestParseDuration(t *testing.T) {
 		}
 	}
 }
+
+func TestDurationsArePrinted(t *testing.T) {
+	for seconds, want := range map[float64]string{
+		-1:        "-1s|0s|0 s",
+		0:         "0s|0s|0 s",
+		0.01:      "0s|<1s|0 s",
+		3:         "3s|3s|3 s",
+		9.94:      "9.9s|10s|9.9 s",
+		9.96:      "10s|10s|10 s",
+		12.4:      "12.4s|12s|12 s",
+		59.6:      "59.6s|60s|1 min",
+		120:       "2m0s|2m|2 min",
+		3661:      "1h1m1s|61m|1 h 1 min",
+		51 * hour: "51h0m0s|2d|2 d 3 h",
+	} {
+		if got := Seconds(seconds) + "|" + Age(seconds) + "|" + Spaced(seconds); got != want {
+			t.Errorf("%v seconds: %q, want %q", seconds, got, want)
+		}
+	}
+}

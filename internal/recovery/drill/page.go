@@ -4,10 +4,11 @@ import (
 	"bytes"
 	_ "embed" // for page.html
 	"encoding/base64"
-	"fmt"
 	"html/template"
 	"strings"
 	"time"
+
+	"tidemark/internal/base/quantity"
 )
 
 //go:embed page.html
@@ -25,7 +26,7 @@ func (r Report) HTML(complete func(string) string) ([]byte, error) {
 		"problem":  r.ProblemNumber,
 		"parts":    func(text string) []string { return splitAtCommands(complete(text)) },
 		"odd":      func(i int) bool { return i%2 == 1 },
-		"duration": durationText,
+		"duration": quantity.Spaced,
 		"picture": func(png []byte) template.URL {
 			return template.URL("data:image/png;base64," + base64.StdEncoding.EncodeToString(png))
 		},
@@ -45,15 +46,4 @@ func splitAtCommands(text string) []string {
 		return parts
 	}
 	return []string{text}
-}
-
-func durationText(seconds float64) string {
-	switch whole := int(seconds + 0.5); {
-	case whole < 60:
-		return fmt.Sprintf("%.1f s", seconds)
-	case whole < 3600:
-		return fmt.Sprintf("%d min %d s", whole/60, whole%60)
-	default:
-		return fmt.Sprintf("%d h %d min", whole/3600, whole/60%60)
-	}
 }

@@ -24,7 +24,7 @@ func DrillWarnings(p api.PlanDrills) (found []Warning) {
 	if p.OverdueAfterSeconds > 0 && p.AgeSeconds > p.OverdueAfterSeconds {
 		do := hints.Do("run the drill here, and check tidemark-drill@"+p.Plan+".timer; see when it last ran", show).
 			Or("if the plan is retired", forget)
-		found = append(found, Warn(condition.DrillOverdue, plan, "its last drill ended more than "+AgeText(p.OverdueAfterSeconds)+" ago", do))
+		found = append(found, Warn(condition.DrillOverdue, plan, "its last drill ended more than "+quantity.Age(p.OverdueAfterSeconds)+" ago", do))
 	}
 	if len(p.Clones) > 0 && p.RunningSince == 0 {
 		message := "a drill has left " + quantity.Count(len(p.Clones), "clone", "clones") + " on the disk"
@@ -47,9 +47,9 @@ func DrillSummary(p api.PlanDrills) string {
 	result := "no result"
 	switch {
 	case p.Last != nil && p.Last.Passed:
-		result = "passed " + AgeText(p.AgeSeconds) + " ago"
+		result = "passed " + quantity.Age(p.AgeSeconds) + " ago"
 	case p.Last != nil:
-		result = "failed " + AgeText(p.AgeSeconds) + " ago"
+		result = "failed " + quantity.Age(p.AgeSeconds) + " ago"
 	}
 	if p.RunningSince != 0 {
 		result += " (running)"

@@ -3,8 +3,8 @@ package overview
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
-	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/lists"
@@ -180,9 +180,9 @@ func (m Map) hindranceWarning(c sharedCause, rows []Row) Warning {
 		message += ", and it will need a resync"
 	}
 	if oldest > 0 {
-		message += "; a fail-over would get data that is up to " + wholeSeconds(oldest) + " old"
+		message += "; a fail-over would get data that is up to " + quantity.Seconds(math.Round(oldest)) + " old"
 	}
-	message += " (reported " + wholeSeconds(age) + " ago)"
+	message += " (reported " + quantity.Seconds(math.Round(age)) + " ago)"
 	w := Warn(shown.condition, Subject{OfSite, c.of}, message, m.hindranceAdvice(h, c.of, rows)).because(h.Kind)
 	w.directories = lists.Map(rows, func(row Row) string { return row.Directory })
 	return w
@@ -257,10 +257,6 @@ func (row Row) lagWarnings() []Warning {
 			"lagging: %s behind its primary (%s)", quantity.Seconds(row.Lag.Seconds), LagText(row.Lag))}
 	}
 	do := Map{}.hindranceAdvice(h, "", []Row{row})
-	w := row.warning(condition.ReplicaLagging, do, "lagging: %s behind its primary, because %s", wholeSeconds(row.Lag.Seconds), why)
+	w := row.warning(condition.ReplicaLagging, do, "lagging: %s behind its primary, because %s", quantity.Seconds(math.Round(row.Lag.Seconds)), why)
 	return []Warning{w.because(h.Kind)}
-}
-
-func wholeSeconds(seconds float64) string {
-	return time.Duration(seconds * float64(time.Second)).Round(time.Second).String()
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 )
 
@@ -161,7 +162,7 @@ func CoverageText(c api.Coverage) string {
 	var parts []string
 	switch {
 	case c.Have > 0:
-		parts = append(parts, AgeText(c.OldestSeconds))
+		parts = append(parts, quantity.Age(c.OldestSeconds))
 	case c.None > 0 && c.Unknown == 0:
 		return "none"
 	case c.Unknown > 0 && c.None == 0:
@@ -187,20 +188,4 @@ func (p PoolProtection) CopiesText() string {
 		return fmt.Sprintf("%d-%d", c.Fewest, c.Most)
 	}
 	return strconv.Itoa(p.Copies.Most)
-}
-
-// AgeText formats seconds in the largest unit of which there are at least two.
-func AgeText(seconds float64) string {
-	const minute, hour, day = 60, 60 * 60, 24 * 60 * 60
-	switch {
-	case seconds >= 2*day:
-		return fmt.Sprintf("%.0fd", seconds/day)
-	case seconds >= 2*hour:
-		return fmt.Sprintf("%.0fh", seconds/hour)
-	case seconds >= 2*minute:
-		return fmt.Sprintf("%.0fm", seconds/minute)
-	case seconds > 0 && seconds < 1:
-		return "<1s"
-	}
-	return fmt.Sprintf("%.0fs", seconds)
 }

@@ -2,8 +2,10 @@ package overview
 
 import (
 	"cmp"
+	"math"
 
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
@@ -38,7 +40,7 @@ func silenceSuffix(seconds float64) string {
 	if seconds == 0 {
 		return ""
 	}
-	return " for " + wholeSeconds(seconds)
+	return " for " + quantity.Seconds(math.Round(seconds))
 }
 
 // silenceOf returns for how long the replica at the site of cause c has been silent, as in " for 2m0s". It returns ""

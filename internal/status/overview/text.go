@@ -3,6 +3,7 @@ package overview
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"strconv"
 	"strings"
 	"time"
@@ -40,7 +41,7 @@ func pace(rate, left float64) (text string) {
 		text = ", " + quantity.Size(uint64(rate)) + "/s"
 	}
 	if left > 0 {
-		text += ", " + time.Duration(left*float64(time.Second)).Round(time.Second).String() + " left"
+		text += ", " + quantity.Seconds(math.Round(left)) + " left"
 	}
 	return text
 }

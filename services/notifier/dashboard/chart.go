@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"tidemark/internal/base/quantity"
 )
 
 const (
@@ -91,14 +93,14 @@ func (s *series) chart(floor float64) *Chart {
 		points.WriteString(strconv.FormatFloat(x, 'f', 1, 64) + "," + strconv.FormatFloat(y, 'f', 1, 64))
 	}
 
-	span := age(time.Duration(len(values)-1) * sampleInterval)
+	span := quantity.Spaced(float64(len(values)-1) * sampleInterval.Seconds())
 	last := values[len(values)-1]
 	bottomLeft := "0," + strconv.Itoa(chartHeight)
 	bottomRight := strconv.Itoa(chartWidth) + "," + strconv.Itoa(chartHeight)
 	return &Chart{
 		Points:  points.String(),
 		Area:    bottomLeft + " " + points.String() + " " + bottomRight,
-		Caption: "Lag in the last " + span + ", peak " + shortSeconds(float64(max(highest, s.latest))),
-		Label:   fmt.Sprintf("lag over the last %s: at most %s, now %s", span, shortSeconds(float64(highest)), shortSeconds(float64(last))),
+		Caption: "Lag in the last " + span + ", peak " + quantity.Spaced(float64(max(highest, s.latest))),
+		Label:   fmt.Sprintf("lag over the last %s: at most %s, now %s", span, quantity.Spaced(float64(highest)), quantity.Spaced(float64(last))),
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
@@ -109,7 +110,7 @@ func directoryFigures(r *row, shown DirectoryRow, now time.Time) []Figure {
 		journal.Level = fill.Level
 	}
 
-	lag := Figure{Name: "Lag", Value: shown.Lag, More: "at most " + shortSeconds(r.LagAllowed()) + " expected"}
+	lag := Figure{Name: "Lag", Value: shown.Lag, More: "at most " + quantity.Spaced(r.LagAllowed()) + " expected"}
 	if r.unheard() {
 		lag.More = "out of contact"
 		lag.Level = Alarm
@@ -140,7 +141,7 @@ func scheduleFigures(all []api.Schedule, now time.Time) (figures []Figure) {
 		if s.AgeUnknown {
 			f.Value = "unknown"
 		} else if s.Snapshots > 0 {
-			f.Value = shortSeconds(max(s.AgeSeconds, now.Sub(s.LastTaken.Time()).Seconds())) + " ago"
+			f.Value = quantity.Spaced(max(s.AgeSeconds, now.Sub(s.LastTaken.Time()).Seconds())) + " ago"
 		}
 		if s.Overdue {
 			f.More = "overdue; " + f.More
@@ -162,7 +163,7 @@ func backupFigures(all []api.LastBackup) (figures []Figure) {
 		if b.AgeUnknown {
 			f.Value = "unknown"
 		} else if b.ID != "" {
-			f.Value = shortSeconds(b.AgeSeconds) + " ago"
+			f.Value = quantity.Spaced(b.AgeSeconds) + " ago"
 		}
 		if b.Overdue {
 			f.More = "overdue; " + f.More
@@ -227,7 +228,7 @@ func (s *State) fillCopies(t *Table, r *row, shown DirectoryRow) {
 		primary := Cell{Mark: s.current(Good), Text: "in contact"}
 		switch {
 		case r.Outage != nil:
-			primary = Cell{Mark: Alarm, Text: "unheard", More: "for " + age(s.last.At.Sub(r.Outage.Since.Time()))}
+			primary = Cell{Mark: Alarm, Text: "unheard", More: "for " + quantity.Spaced(s.last.At.Sub(r.Outage.Since.Time()).Seconds())}
 		case r.Demoted:
 			primary = Cell{Mark: Warning, Text: "demoted"}
 		case r.State != overview.Replaying:
@@ -299,7 +300,7 @@ func (s *State) replicaCells(replica api.Replica, copies []overview.Copy, here s
 		state.Text = "lagging"
 	case api.ReplicaSilent:
 		state.Mark = Alarm
-		state.More = "for " + age(duration(replica.SilentFor))
+		state.More = "for " + quantity.Spaced(replica.SilentFor)
 	case api.ReplicaDisconnected:
 		state.Mark = Alarm
 	case api.ReplicaSyncing, api.ReplicaAwaited:
@@ -308,7 +309,7 @@ func (s *State) replicaCells(replica api.Replica, copies []overview.Copy, here s
 }
 
 func lagCell(l api.Lag) Cell {
-	c := text(shortSeconds(max(l.Seconds, l.SilentFor)))
+	c := text(quantity.Spaced(max(l.Seconds, l.SilentFor)))
 	if l.Entries > 0 {
 		c.More = size(l.Bytes)
 	}
@@ -389,7 +390,7 @@ func (s *State) fillClients(t *Table, clients part[api.KnownClient], r *row) {
 		c.State = r.clientState(c.ID, c.State)
 		state := Cell{Mark: s.current(clientLevel(c.State)), Text: c.State, More: cut(c.Reason, detailMax)}
 		if c.SecondsAway > 0 && state.More == "" {
-			state.More = "away for " + age(duration(c.SecondsAway))
+			state.More = "away for " + quantity.Spaced(c.SecondsAway)
 		}
 		t.add(Cell{Text: cmp.Or(c.Name, c.ID.String()), More: c.ID.String()}, state, text(positionText(c.LastCommitted)))
 	}
@@ -463,7 +464,7 @@ func historyText(h api.RetainedHistory, now time.Time) string {
 	if h.KeepSeconds == 0 {
 		return "no history is kept"
 	}
-	kept := "keeps " + age(duration(h.KeepSeconds))
+	kept := "keeps " + quantity.Spaced(h.KeepSeconds)
 	if h.Reaches != nil {
 		kept += ", reaches back to " + clock(h.Reaches.Time, now)
 	}

@@ -1,6 +1,9 @@
 package dashboard
 
-import "tidemark/internal/status/overview"
+import (
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/status/overview"
+)
 
 // drillTable lists the last drill of each recovery plan.
 func (s *State) drillTable() Table {
@@ -16,8 +19,8 @@ func (s *State) drillTable() Table {
 			result.Mark = Good
 			result.More = overview.DrillOutcome(*r)
 			if r.Guests > 0 {
-				took = shortSeconds(r.Seconds)
-				dataAge = shortSeconds(r.DataAgeSeconds)
+				took = quantity.Spaced(r.Seconds)
+				dataAge = quantity.Spaced(r.DataAgeSeconds)
 			}
 		}
 		if found := overview.DrillWarnings(p); len(found) > 0 {

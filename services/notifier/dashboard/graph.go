@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/services/notifier/dashboard/trend"
 )
 
@@ -104,7 +105,7 @@ func (s *State) trends(q Query, now time.Time) (t Trends) {
 
 	for _, other := range periods() {
 		q.Period = other.name
-		t.Periods = append(t.Periods, PeriodLink{Text: age(other.length), Link: q.URL(q.Page) + "#trends", Current: other == p.period})
+		t.Periods = append(t.Periods, PeriodLink{Text: quantity.Spaced(other.length.Seconds()), Link: q.URL(q.Page) + "#trends", Current: other == p.period})
 	}
 	for at := p.from.Truncate(p.tick).Add(p.tick); !at.After(now); at = at.Add(p.tick) {
 		t.Times = append(t.Times, Tick{At: coordinate(p.x(at.UnixMilli())), Text: at.UTC().Format("15:04")})

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
@@ -178,7 +179,7 @@ const unprotectedText = " unprotected: no second copy, no replica at another sit
 func (s *State) lagFigure() Figure {
 	f := Figure{Name: "Lag", Value: none, More: "no replica"}
 	if c := s.total.Replica; c.Have > 0 {
-		f.Value = shortSeconds(c.OldestSeconds)
+		f.Value = quantity.Spaced(c.OldestSeconds)
 		f.More = "of the oldest replica"
 	} else if c.Unknown > 0 {
 		f.More = "not known"
@@ -250,7 +251,7 @@ func (s *State) directoryRow(r *row) DirectoryRow {
 		Images:   none,
 		Space:    measured(used.UsedBytes),
 		Journal:  measured(used.JournalBytes),
-		Lag:      shortSeconds(r.lag().Seconds),
+		Lag:      quantity.Spaced(r.lag().Seconds),
 		Backlog:  size(r.lag().Bytes),
 		Snapshot: coverageText(r.protection.Snapshot),
 		Backup:   coverageText(r.protection.Backup),

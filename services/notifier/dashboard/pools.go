@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
@@ -297,11 +298,11 @@ func peerState(c api.Contact, seen *peerSummary, now time.Time) Cell {
 	switch silent := seen.outages + seen.replicas[api.ReplicaSilent]; {
 	case c.State == api.Unreachable && seen.silentFor > 0: // policy notices it later than the directories do
 		seconds := max(seen.silentFor, now.Sub(c.StateSince.Time()).Seconds())
-		return Cell{Mark: Alarm, Text: "unreachable", More: "for " + age(duration(seconds))}
+		return Cell{Mark: Alarm, Text: "unreachable", More: "for " + quantity.Spaced(seconds)}
 	case c.State == api.Unreachable:
 		return Cell{Mark: Alarm, Text: "unreachable", More: "since " + clock(c.StateSince, now)}
 	case silent > 0:
-		return Cell{Mark: Alarm, Text: "unheard", More: plural(silent, "directory", "directories") + ", for " + age(duration(seen.silentFor))}
+		return Cell{Mark: Alarm, Text: "unheard", More: plural(silent, "directory", "directories") + ", for " + quantity.Spaced(seen.silentFor)}
 	case c.BackError != "":
 		return Cell{Mark: Alarm, Text: "cannot reach this site"}
 	case c.State == api.Reachable && c.Error != "":

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"strings"
 
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
@@ -105,19 +106,19 @@ func coverageRisk(kind, mishap, lack string, c api.Coverage) Risk {
 		r.More = forSome(c.Unknown, total, "no report")
 	default:
 		r.Level = Good
-		r.Loss = shortSeconds(c.OldestSeconds)
+		r.Loss = quantity.Spaced(c.OldestSeconds)
 		r.Unit = "of writes at most"
 		if total > 1 {
 			r.More = "all " + count(total) + " covered"
 		}
-		if total > 1 && r.Loss != shortSeconds(0) {
+		if total > 1 && r.Loss != quantity.Spaced(0) {
 			r.Oldest = c.Oldest
 			r.Link = directoryURL(c.Oldest)
 		}
 		return r
 	}
 	if c.Have > 0 && c.Unknown == 0 {
-		r.More = count(c.Have) + " would lose up to " + shortSeconds(c.OldestSeconds)
+		r.More = count(c.Have) + " would lose up to " + quantity.Spaced(c.OldestSeconds)
 	}
 	return r
 }
@@ -183,7 +184,7 @@ const calm = "Nothing needs attention"
 func coverageText(c api.Coverage) string {
 	text := overview.CoverageText(c)
 	if c.Have > 0 {
-		return shortSeconds(c.OldestSeconds) + strings.TrimPrefix(text, overview.AgeText(c.OldestSeconds))
+		return quantity.Spaced(c.OldestSeconds) + strings.TrimPrefix(text, quantity.Age(c.OldestSeconds))
 	}
 	return cmp.Or(text, none)
 }

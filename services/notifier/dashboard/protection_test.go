@@ -30,7 +30,7 @@ func TestWhatWouldBeLost(t *testing.T) {
 		"notice 1 of 2: 1 would lose up to 1 h", "notice 1 of 2: 1 would lose up to 2 h")
 	expect(s.DirectoryPage("vms/b", at(0)).Risks, "warning 42 s: ", "notice Not covered: no snapshot", "unknown Not known: none by this site; see the primary")
 	s.ApplyFailure(at(1), "no policy service answers")
-	expect(s.DirectoryPage("vms/a", at(2)).Risks, "unknown 1.0 s: ", "unknown 1 h: ", "unknown 2 h: ")
+	expect(s.DirectoryPage("vms/a", at(2)).Risks, "unknown 1 s: ", "unknown 1 h: ", "unknown 2 h: ")
 }
 
 func TestReplacedPrimaryDoesNotDenyItsBackups(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
@@ -93,7 +94,7 @@ func fullIn(d api.Disk) string {
 	if d.FullIn <= 0 || d.FullIn > horizon.Seconds() {
 		return ""
 	}
-	return "full in " + age(duration(d.FullIn))
+	return "full in " + quantity.Spaced(d.FullIn)
 }
 
 // fillMeter shows how full something is.

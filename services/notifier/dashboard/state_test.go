@@ -208,7 +208,7 @@ func TestCharts(t *testing.T) {
 	if n := strings.Count(chart.Points, ","); n != 3*samplesMax/5 {
 		t.Errorf("%d points", n)
 	}
-	if want := "lag over the last 5 min 55 s: at most 45 s, now 5.0 s"; chart.Label != want {
+	if want := "lag over the last 5 min 55 s: at most 45 s, now 5 s"; chart.Label != want {
 		t.Errorf("%q, want %q", chart.Label, want)
 	}
 	for i := range samplesMax {
@@ -271,8 +271,6 @@ func TestListing(t *testing.T) {
 func TestTexts(t *testing.T) {
 	for want, got := range map[string]string{
 		"0": count(0), "999": count(999), "1,000": count(1000), "-1,234,567": count(-1234567),
-		"0 s": shortSeconds(0.01), "9.9 s": shortSeconds(9.94), "12 s": shortSeconds(12.4),
-		"2 min": age(2 * time.Minute), "1 h 1 min": age(3661 * time.Second), "2 d 3 h": age(51 * time.Hour),
 	} {
 		if got != want {
 			t.Errorf("%q, want %q", got, want)

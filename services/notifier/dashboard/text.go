@@ -1,6 +1,7 @@
 package dashboard
 
 import (
+	"math"
 	"strconv"
 	"strings"
 	"time"
@@ -21,7 +22,7 @@ type Timestamp struct {
 func timestamp(at, now time.Time) Timestamp {
 	const day = 24 * time.Hour
 	today := at.Truncate(day).Equal(now.Truncate(day))
-	return Timestamp{At: at, Age: age(now.Sub(at)), earlier: !today}
+	return Timestamp{At: at, Age: quantity.Spaced(math.Round(now.Sub(at).Seconds())), earlier: !today}
 }
 
 // Known reports whether the time is set.
@@ -65,7 +66,6 @@ func percent(part, whole uint64) int {
 }
 
 // duration converts seconds, as replies have them.
-func duration(seconds float64) time.Duration { return time.Duration(seconds * float64(time.Second)) }
 
 // cut returns valid UTF-8 of at most limit bytes from the start of a text.
 func cut(text string, limit int) string {
@@ -97,40 +97,6 @@ func plural(n int, one, many string) string {
 		return "1 " + one
 	}
 	return count(n) + " " + many
-}
-
-// shortSeconds formats a duration in seconds compactly.
-func shortSeconds(s float64) string {
-	switch d := duration(s); {
-	case s < 0.05:
-		return "0 s"
-	case s < 10:
-		return strconv.FormatFloat(s, 'f', 1, 64) + " s"
-	default:
-		return age(d)
-	}
-}
-
-// age formats a duration in seconds or, from a minute on, in its two largest units.
-func age(d time.Duration) string {
-	d = max(0, d).Round(time.Second)
-	switch {
-	case d < time.Minute:
-		return strconv.Itoa(int(d/time.Second)) + " s"
-	case d < time.Hour:
-		return twoUnits(int(d/time.Minute), "min", int(d%time.Minute/time.Second), "s")
-	case d < 24*time.Hour:
-		return twoUnits(int(d/time.Hour), "h", int(d%time.Hour/time.Minute), "min")
-	}
-	return twoUnits(int(d/(24*time.Hour)), "d", int(d%(24*time.Hour)/time.Hour), "h")
-}
-
-func twoUnits(n int, unit string, rest int, restUnit string) string {
-	s := strconv.Itoa(n) + " " + unit
-	if rest > 0 {
-		s += " " + strconv.Itoa(rest) + " " + restUnit
-	}
-	return s
 }
 
 // words turns a name in snake case into words.

@@ -61,7 +61,7 @@ func (o origin) compose(r record, v *view) receiver.Message {
 		case !e.isOpen() && e.Unsent:
 			ended.add(e.headline(), describeEnd(e, v.findings))
 		case e.isOpen() && v.absent[e.key] > 0:
-			lasting.add(e.headline(), lines("ABSENT for "+age(v.absent[e.key])+", too short to count as ended: "+e.headline()+"."))
+			lasting.add(e.headline(), lines("ABSENT for "+quantity.Age(v.absent[e.key].Seconds())+", too short to count as ended: "+e.headline()+"."))
 		case e.isOpen() && !slices.ContainsFunc(v.findings, func(f finding) bool { return f.key == e.key }):
 			state = strings.Replace(state, "OK", "WARNING", 1)
 			lasting.add(e.headline(), lines("NOT KNOWN TO HAVE ENDED: "+e.headline()+".",
@@ -124,7 +124,7 @@ func (o origin) describe(f finding, s overview.Survey, when string, returns int)
 			all = append(all, "Replicas with --auto-resync need no command: they resync once they reach this site.")
 		}
 		if returns > 0 {
-			all = append(all, "This kind of problem keeps returning, so it counts as ended only after "+age(endDelay(returns))+" without it.")
+			all = append(all, "This kind of problem keeps returning, so it counts as ended only after "+quantity.Age(endDelay(returns).Seconds())+" without it.")
 		}
 		paragraphs = append(paragraphs, lines(append(all, last)...))
 	}
@@ -218,7 +218,7 @@ func describeEnd(e entry, findings []finding) string {
 		return lines("No longer reported: " + e.headline() + ". The problem above may have replaced it.")
 	}
 	lasted := e.Ended.Sub(e.Began)
-	all := []string{fmt.Sprintf("ENDED at %s, after %s: %s.", stamp(e.Ended), age(lasted), e.headline())}
+	all := []string{fmt.Sprintf("ENDED at %s, after %s: %s.", stamp(e.Ended), quantity.Age(lasted.Seconds()), e.headline())}
 	if e.Condition == condition.NodeSilent && lasted > overview.SilenceRetention-reminderInterval {
 		all = append(all, "The node may still be silent: after a week, the site takes it as gone for good.")
 	}
@@ -302,5 +302,3 @@ func lines(all ...string) string {
 }
 
 func stamp(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 UTC") }
-
-func age(d time.Duration) string { return overview.AgeText(max(d, 0).Seconds()) }

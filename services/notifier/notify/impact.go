@@ -106,7 +106,7 @@ func activityText(s overview.GuestState) string {
 func protectionText(c api.Coverage) string {
 	have := "yes, it is up to date"
 	if c.OldestSeconds > overview.DefaultRPO.Seconds() {
-		have = fmt.Sprintf("only up to %s ago, so a fail-over would lose what was written since", overview.AgeText(c.OldestSeconds))
+		have = fmt.Sprintf("only up to %s ago, so a fail-over would lose what was written since", quantity.Age(c.OldestSeconds))
 	}
 	switch {
 	case c.None == 0 && c.Unknown == 0 && c.Have > 0:

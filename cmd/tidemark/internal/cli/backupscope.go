@@ -201,7 +201,7 @@ const notedAgeMin = 10 * time.Minute
 func restoreNotes(b api.Backup) string {
 	notes := backupNotes(b)
 	if age := time.Since(b.Time.Time()); age >= notedAgeMin {
-		return strings.TrimPrefix(notes+"; "+overview.AgeText(age.Seconds())+" old", "; ")
+		return strings.TrimPrefix(notes+"; "+quantity.Age(age.Seconds())+" old", "; ")
 	}
 	return notes
 }
