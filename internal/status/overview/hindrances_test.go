@@ -103,7 +103,7 @@ func TestPausedSiteResumesItsReplicas(t *testing.T) {
 		d := api.Directory{Name: fmt.Sprint("vms/d", i), Pool: "vms", Role: events.Slave, State: Mapped, Paused: i < 4}
 		s.Map.Directories = append(s.Map.Directories, d)
 		if d.Paused {
-			row := RowOf(d, &api.Status{Role: events.Slave, State: Stopped, Lag: api.Lag{Seconds: 11}})
+			row := RowOf(d, &api.Status{Role: events.Slave, State: Stopped, Lag: api.Lag{Seconds: 11}, Hindrance: &api.Hindrance{Kind: api.HindrancePaused}})
 			s.Rows = append(s.Rows, row)
 			warnings = append(warnings, row.Warnings()...)
 		}

@@ -61,7 +61,7 @@ func TestAttention(t *testing.T) {
 			with(line("stalled", ""), func(l *Row) { l.Primary = "" }), []want{{1, "stalled: no node holds it", "start a node with its copy"}},
 		},
 		"a node cannot open it": {
-			with(line("stalled", "directory vms/a: no permission"), func(l *Row) { l.Primary = "" }),
+			with(line("stalled", "directory vms/a: no permission"), func(l *Row) { l.Primary, l.diagnosis = "", &hints.Diagnosis{} }),
 			[]want{{1, "stalled: directory vms/a: no permission", "it is tried again by itself; if it stays, look at what it names and the log of its node"}},
 		},
 		"damaged, and nobody else has it": {
@@ -108,7 +108,10 @@ func TestAttention(t *testing.T) {
 			[]want{{1, "at west.w1 the disk of /data is full", freeSpaceReplicaHint}},
 		},
 		"paused": {
-			with(line("stopped", ""), func(l *Row) { l.Role, l.Paused, l.Lag.Seconds = events.Slave, true, 600 }),
+			with(line("stopped", ""), func(l *Row) {
+				l.Role, l.Paused, l.Lag.Seconds = events.Slave, true, 600
+				l.Hindrance = &api.Hindrance{Kind: api.HindrancePaused}
+			}),
 			[]want{{condition.Lagging, "lagging: 10m0s behind its primary, because it is paused", "resume it: tidemark mirror resume vms/a"}},
 		},
 		"paused within its target": {

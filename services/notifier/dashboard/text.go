@@ -65,8 +65,6 @@ func percent(part, whole uint64) int {
 	return int(100 * float64(min(part, whole)) / float64(whole))
 }
 
-// duration converts seconds, as replies have them.
-
 // cut returns valid UTF-8 of at most limit bytes from the start of a text.
 func cut(text string, limit int) string {
 	text = strings.ToValidUTF8(text, "")
