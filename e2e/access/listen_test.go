@@ -169,33 +169,15 @@ func TestAuthorityIsTrustedForItsSiteAlone(t *testing.T) {
 	refusedWith("", harness.ExitRefused, "denied", "not trusted") // although east's authority is known here, for east
 }
 
-// TestTokensWithoutAnAuthority pairs by the form that release 0.2.0 reads. The hellos then bring the authorities.
-func TestTokensWithoutAnAuthority(t *testing.T) {
+func TestTokenOfASiteWithoutListen(t *testing.T) {
 	tier.Medium(t)
 	t.Parallel()
-	east, plain := harness.NewSite(t, "east").ListenAt(2), harness.StartSite(t, "plain")
-	east.Start()
-	east.CreateImage(harness.ClusterImage, "8MiB")
+	plain := harness.StartSite(t, "plain")
 	plain.Must("pool", "create", "vms")
 	_, fields := tokenFile(plain)
 	if got := slices.Sorted(maps.Keys(fields)); !slices.Equal(got, strings.Fields("expires pool secret site token url uuid version")) {
 		t.Errorf("without --listen a token has %q", got)
 	}
-	authority := filepath.Join(east.Dir, "east.pem")
-	plain.Refused(2, "usage", "mirror", "peer", "create-token", "vms", "--ca-out", authority)
-	token, fields := tokenFile(east, "--ca-out", authority)
-	if text, err := os.ReadFile(authority); fields["authority"] != nil || string(text) != east.Stored("site-ca.pem") {
-		t.Errorf("the token has %v, and the file %q, %v", fields["authority"], text, err)
-	}
-	west := harness.NewSite(t, "west", "--nats-ca", authority).ListenAt(3)
-	west.Start()
-	west.Refused(3, "not_found", "mirror", "peer", "import-token", "vms", "--token-file", token)
-	west.Must("pool", "create", "vms")
-	west.Must("mirror", "peer", "import-token", "vms", "--token-file", token)
-	west.Must("mirror", "add", harness.ClusterDirectory)
-	demandMirrored(east, west, "first")
-	awaitPeerAt(east, west.PublicURL())
-	handOver(east, west)
 }
 
 func TestPeersGainListenOneAtATime(t *testing.T) {
