@@ -27,7 +27,6 @@ type PoolCreated struct {
 }
 
 // PoolConfigured records the settings of a pool at this site. The newest one applies, until the pool is removed.
-// Releases 0.1.0 and 0.2.0 skip it.
 type PoolConfigured struct {
 	Pool string `json:"pool"`
 	// Masters is the default number of masters of the directories that are added from now on. Zero means one.
@@ -94,8 +93,8 @@ type PeerAdded struct {
 	Direction Direction `json:"direction"`
 	// Number is the peer's site number, or zero if unknown.
 	Number uint16 `json:"number,omitempty"`
-	// Token is the bootstrap token that joined the two sites. Both identify the relation by it. Release 0.1.0 stores it
-	// only at the site that created it.
+	// Token is the bootstrap token that joined the two sites. Both identify the relation by it. Release 0.1.0 has
+	// stored it only at the site that created it.
 	Token string  `json:"token,omitempty"`
 	At    Instant `json:"at"`
 	// Key is the public half of the peer's site key, with which it signs its messages, and connects to this site unless
@@ -109,11 +108,10 @@ type PeerAdded struct {
 	// pool that is followed identifies the other one by [CopyPeer].
 	SameSite bool `json:"same_site,omitempty"`
 	// Authority is the certificate, in PEM, of the peer's own authority. It is trusted for this peer alone, and no other
-	// is. Like URL it may change. Releases 0.1.0 and 0.2.0 ignore it.
+	// is. Like URL it may change.
 	Authority string `json:"authority,omitempty"`
 	PairingKeys
-	// Bandwidth caps the bytes per second of the feeds and syncs from the peer, over all pools; zero: no cap. Releases up
-	// to 0.4.0 ignore it.
+	// Bandwidth caps the bytes per second of the feeds and syncs from the peer, over all pools; zero: no cap.
 	Bandwidth uint64 `json:"bandwidth,omitempty"`
 	// AcceptRepairs is set if an operator lets a peer that only receives send the content of bad blocks.
 	AcceptRepairs bool `json:"accept_repairs,omitempty"`
@@ -121,7 +119,7 @@ type PeerAdded struct {
 
 // PairingKeys says how two sites log in at each other. A site's pairing key is a key that the site uses at a single
 // peer. With one key for all peers, a peer could pass another peer's login challenge on to the site, and log in there
-// with the site's answer. Releases up to 0.3.0 ignore these fields, and use the site keys.
+// with the site's answer. A pairing that release 0.3.0 or earlier has stored lacks these fields, until hellos add them.
 type PairingKeys struct {
 	// PairingKey is the public half of the peer's pairing key, which this site admits.
 	PairingKey string `json:"pairing_key,omitempty"`
@@ -172,7 +170,8 @@ type SiteNumbered struct {
 	Name   string  `json:"name"`
 	Number uint16  `json:"number"` // 1 to MaxSiteNumber
 	At     Instant `json:"at"`
-	// Compacted is set from the first compaction of POOLS on. The fact then has another kind; see [Barrier].
+	// Compacted is set from the site's first compaction on. The fact is then stored under a kind that releases 0.1.0 and
+	// 0.2.0 cannot read, so they do not start. They would take what is left of the streams for all that ever happened.
 	Compacted bool `json:"compacted,omitempty"`
 }
 
@@ -198,7 +197,7 @@ func (*PeerRemoved) Kind() string    { return "peer_removed" }
 
 func (f *SiteNumbered) Kind() string {
 	if f.Compacted {
-		return kindCompactedSite
+		return "upgrade_tidemark_to_run_this_site" // a reader that does not know a kind quotes it in its error
 	}
 	return "site_numbered"
 }

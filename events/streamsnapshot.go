@@ -16,9 +16,10 @@ import (
 //
 // Ordinary facts may lie between its messages. A snapshot without its last message is ignored.
 
-// CompactedStreams returns the streams that get snapshots. Their readers start at the newest one.
+// CompactedStreams returns the streams that get snapshots. Their readers start at the newest one. POOLS is compacted
+// first; see [SiteNumbered].Compacted.
 func CompactedStreams() []string {
-	return []string{StreamDirectories, StreamPools, StreamInstances, StreamNotifications}
+	return []string{StreamPools, StreamDirectories, StreamInstances, StreamNotifications}
 }
 
 // StreamSnapshotBegun begins a snapshot of all earlier messages of its stream. It abandons any snapshot that has not
@@ -50,7 +51,8 @@ type StreamSnapshotEnded struct {
 	Parts  int    `json:"parts"`
 	Facts  uint64 `json:"facts"` // in all parts
 	Bytes  uint64 `json:"bytes"` // of those facts
-	// Barrier is the sequence of the first fact that stops earlier releases, shortly before Begun.
+	// Barrier is, in POOLS, the sequence at which the site's identity was repeated, shortly before Begun. No purge passes
+	// it. In other streams it has no meaning.
 	Barrier uint64 `json:"barrier"`
 	// PurgeBelow is the sequence of the oldest message that the stream is to keep.
 	PurgeBelow uint64 `json:"purge_below"`

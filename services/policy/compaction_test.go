@@ -34,8 +34,6 @@ import (
 	"tidemark/services/policy/internal/statelog"
 )
 
-func noEarlier(context.Context, []string) ([]string, error) { return nil, nil }
-
 func ok[T any](value T, err error) func(*testing.T) T {
 	return func(t *testing.T) T {
 		t.Helper()
@@ -108,7 +106,7 @@ func (c *compacted) startEvents() {
 // compactor returns the compactor of a policy service at a node, for which every message makes a snapshot due.
 func (c *compacted) compactor(node string, b *bus.Bus, change func(*compactor.Config)) *compactor.Compactor {
 	cfg := compactor.Config{
-		Bus: b, Node: site.Node{Site: c.Node.Site, Name: node}, Log: c.Log, Earlier: noEarlier, After: 1,
+		Bus: b, Node: site.Node{Site: c.Node.Site, Name: node}, Log: c.Log, After: 1,
 		Timeouts: sitetest.Timeouts(c.t, policy.DefaultTimeouts()),
 	}
 	cfg.StateLog = statelog.New(b, bus.FoldConfig{}, cfg.Timeouts)
@@ -151,16 +149,20 @@ func (c *compacted) withSnapshot() []string {
 	})
 }
 
-// demandCompacted demands snapshots, and the gaps at which earlier releases stop.
+// demandCompacted demands snapshots, their purges, and that each record of the identity marks the site as compacted.
 func (c *compacted) demandCompacted() {
 	c.t.Helper()
 	c.demandState()
 	for _, stream := range events.CompactedStreams() {
 		s, now := ok(c.Bus.NewestSnapshot(c.t.Context(), stream))(c.t), ok(c.Bus.State(c.t.Context(), stream))(c.t)
-		err := c.Bus.ReadTo(c.t.Context(), stream, 1, now.Last, func(bus.Message) error { return nil })
-		if s.Sequence == 0 || !errors.Is(err, bus.ErrGap) || now.First < s.End.PurgeBelow {
-			c.t.Fatalf("%s is %+v, with the snapshot %+v; a reader of all of it: %v", stream, now, s.End, err)
+		if s.Sequence == 0 || now.First < s.End.PurgeBelow {
+			c.t.Fatalf("%s is %+v, with the snapshot %+v", stream, now, s.End)
 		}
+	}
+	pools := ok(ok(jetstream.New(c.Bus.Conn()))(c.t).Stream(c.t.Context(), events.StreamPools))(c.t)
+	oldest := ok(pools.GetMsg(c.t.Context(), 1, jetstream.WithGetMsgSubject((&events.SiteNumbered{}).Subject())))(c.t)
+	if identity := ok(events.Unmarshal(oldest.Data))(c.t).(*events.SiteNumbered); !identity.Compacted {
+		c.t.Fatalf("message %d of POOLS is %+v", oldest.Sequence, identity)
 	}
 }
 
@@ -273,13 +275,46 @@ func TestSnapshotOfAnotherNodeIsLeftUntilItIsOld(t *testing.T) {
 	c := newCompacted(t, sitetest.Start(t, "east"))
 	c.startEvents()
 	compactor := c.compactor("n1", c.Bus, nil)
-	c.publish(events.StreamDirectories, &events.StreamSnapshotBegun{Stream: events.StreamDirectories, Node: "n2", At: statelog.Now()})
+	c.publish(events.StreamPools, &events.StreamSnapshotBegun{Stream: events.StreamPools, Node: "n2", At: statelog.Now()})
 	if c.check(compactor); len(c.withSnapshot()) > 0 {
 		t.Errorf("snapshots of %v", c.withSnapshot())
 	}
-	c.publish(events.StreamDirectories, &events.StreamSnapshotBegun{Stream: events.StreamDirectories, Node: "n2", At: 1})
+	c.publish(events.StreamPools, &events.StreamSnapshotBegun{Stream: events.StreamPools, Node: "n2", At: 1})
 	c.check(compactor)
 	c.demandCompacted()
+}
+
+func TestPoolsIsCompactedFirstEvenIfNotDue(t *testing.T) {
+	t.Parallel()
+	c := newCompacted(t, sitetest.Start(t, "east"))
+	c.startEvents()
+	c.addDirectories("c", "d", "e")
+	c.check(c.compactor("n1", c.Bus, func(cfg *compactor.Config) { cfg.After = 10 }))
+	if done := c.withSnapshot(); !slices.Equal(done, []string{events.StreamPools, events.StreamDirectories, events.StreamNotifications}) {
+		t.Errorf("snapshots of %v", done)
+	}
+}
+
+// Releases up to 0.6.0 have left a gap before each snapshot.
+func TestCompactionContinuesAfterABarrier(t *testing.T) {
+	t.Parallel()
+	const stream = events.StreamDirectories
+	c := newCompacted(t, sitetest.Start(t, "east"))
+	c.startEvents()
+	gap := &events.BarrierRaised{Stream: stream, Gap: true}
+	c.publish(stream, &events.BarrierRaised{Stream: stream}, gap)
+	compactor := c.compactor("n1", c.Bus, nil)
+	c.check(compactor)
+	first := ok(c.Bus.NewestSnapshot(t.Context(), stream))(t)
+	if err := c.Bus.Purge(t.Context(), stream, gap.Subject(), first.End.Begun); err != nil {
+		t.Fatal(err)
+	}
+	c.addDirectories("c", "d", "e", "f")
+	c.check(compactor)
+	c.demandCompacted()
+	if second := ok(c.Bus.NewestSnapshot(t.Context(), stream))(t); second.Sequence == first.Sequence {
+		t.Error("there is no second snapshot")
+	}
 }
 
 // fill limits a stream, and adds messages until it refuses even a small one.
@@ -303,21 +338,18 @@ func TestFullStreamRecovers(t *testing.T) {
 	durable := ok(c.Bus.OpenDurable(t.Context(), stream, bus.DurableConfig{Name: "idle", FromStart: true, Wait: time.Hour}))(t)
 	ok(durable.Next(t.Context()))(t) // an operator's reader that hangs
 	c.fill(stream, limit, "tidemark.notify.n9")
-	demandFull := func(compactor *compactor.Compactor, code fault.Code) {
-		t.Helper()
-		err, full := compactor.Check(t.Context()), compactor.Full()
-		if fault.CodeOf(err) != code || len(full) != 1 || full[0].Stream != stream || full[0].MaxBytes != limit || full[0].Code != string(code) {
-			t.Fatalf("%+v, want %s: %v", full, code, err)
-		}
-		if len(c.withSnapshot()) > 0 {
-			t.Fatalf("snapshots of %v", c.withSnapshot())
-		}
+	withoutNotifier := c.compactor("n1", c.Bus, func(cfg *compactor.Config) { cfg.Timeouts.Events = time.Millisecond })
+	err, full := withoutNotifier.Check(t.Context()), withoutNotifier.Full()
+	if fault.CodeOf(err) != fault.NotReady || len(full) != 1 {
+		t.Fatalf("%+v: %v", full, err)
 	}
-	demandFull(c.compactor("n1", c.Bus, func(cfg *compactor.Config) {
-		cfg.Earlier = func(_ context.Context, nodes []string) ([]string, error) { return nodes, nil }
-	}), fault.VersionMismatch)
+	if s := full[0]; s.Stream != stream || s.MaxBytes != limit || s.Code != string(fault.NotReady) {
+		t.Fatalf("full is %+v", s)
+	}
+	if done := c.withSnapshot(); !slices.Equal(done, []string{events.StreamPools}) { // only it needs no notifier
+		t.Fatalf("snapshots of %v", done)
+	}
 	c.addDirectories("meanwhile") // the limit is raised
-	demandFull(c.compactor("n1", c.Bus, func(cfg *compactor.Config) { cfg.Timeouts.Events = time.Millisecond }), fault.NotReady)
 
 	c.startEvents()
 	compactor := c.compactor("n1", c.Bus, nil)
@@ -391,7 +423,7 @@ func (a *aging) restart() time.Duration {
 	if a.after > 0 {
 		timeouts.Compact = 10 * time.Millisecond
 	}
-	p := policy.New(policy.Deps{Bus: b, Node: node, Log: a.log, Timeouts: timeouts, Earlier: noEarlier, CompactAfter: a.after})
+	p := policy.New(policy.Deps{Bus: b, Node: node, Log: a.log, Timeouts: timeouts, CompactAfter: a.after})
 	n := notifier.New(notifier.Deps{Bus: b, Node: node, Log: a.log, Timeouts: sitetest.Timeouts(a.t, notifier.DefaultTimeouts())})
 	stopPolicy, stopNotifier := a.run("policy", p.Run), a.run("notifier", n.Run)
 	a.ready("policy", p.Ready())

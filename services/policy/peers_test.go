@@ -263,7 +263,7 @@ func TestSameNumber(t *testing.T) {
 	}
 	for _, f := range west.facts(events.StreamPools) {
 		if f, ok := f.(*events.SiteNumbered); ok && f.Number == info.Number && !f.Compacted && f.Number != same.Number {
-			t.Error("the new number has lifted the barrier against earlier releases")
+			t.Error("the new number has lost the mark of a compacted site")
 		}
 	}
 }

@@ -46,9 +46,6 @@ type Deps struct {
 	Dialer  peers.Dialer          // connects to other sites
 	// Timeouts are the time limits; the zero value is [DefaultTimeouts].
 	Timeouts Timeouts
-	// Earlier describes the running processes of earlier releases, given the nodes that are alive. If it is nil, the
-	// control streams are never compacted.
-	Earlier func(ctx context.Context, liveNodes []string) ([]string, error)
 	// CompactAfter is how many messages a control stream takes before it gets a snapshot; zero is 10,000.
 	CompactAfter uint64
 }
@@ -86,7 +83,7 @@ func New(d Deps) *Service {
 	client := remote.New(l, d.Bus, d.Dialer, d.Node.Site.UUID, t)
 	peerConfig := peering.Config{StateLog: l, Node: d.Node, Dialer: d.Dialer, Log: log, Timeouts: t}
 	compaction := compactor.New(compactor.Config{
-		StateLog: l, Bus: d.Bus, Node: d.Node, Log: log, Timeouts: t, Earlier: d.Earlier, After: d.CompactAfter,
+		StateLog: l, Bus: d.Bus, Node: d.Node, Log: log, Timeouts: t, After: d.CompactAfter,
 	})
 	ends := &endWatcher{stateLog: l, bus: d.Bus, remote: client, log: log, due: make(chan struct{}, 1)}
 
@@ -99,7 +96,7 @@ func New(d Deps) *Service {
 		sweeper:    &sweeper{stateLog: l, bus: d.Bus, log: log, due: make(chan struct{}, 1)},
 		commands: command.New(command.Config{
 			StateLog: l, Bus: d.Bus, Remote: client, Node: d.Node, Log: log, Timeouts: t,
-			FullStreams: compaction.Full, CheckReleases: compaction.CheckReleases,
+			FullStreams: compaction.Full,
 		}),
 	}
 

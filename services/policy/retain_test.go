@@ -1,31 +1,18 @@
 package policy_test
 
 import (
-	"context"
-	"slices"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
-	"tidemark/services/policy"
 )
 
-func TestRetentionNeedsCurrentNodesAndEndsOnlyOnRequest(t *testing.T) {
+func TestRetentionEndsOnlyOnRequest(t *testing.T) {
 	t.Parallel()
 	w, name := newWorld(t, "west"), dir("vms", "/a")
-	var upgraded atomic.Bool
-	p := policy.New(policy.Deps{
-		Bus: w.connect(), Node: w.node, Log: w.log, Timeouts: sitetest.Timeouts(t, policy.DefaultTimeouts()),
-		Earlier: func(context.Context, []string) ([]string, error) {
-			return slices.DeleteFunc([]string{"node old"}, func(string) bool { return upgraded.Load() }), nil
-		},
-	})
-	w.run("policy", p.Run)
-	w.ready("policy", p.Ready())
+	w.startPolicy()
 	w.mirroredPool("vms")
 	call(w, api.MirrorAdd, name)
 	retain := func(d time.Duration) api.MirrorSettings { return api.MirrorSettings{DirectoryName: name, Retain: &d} }
@@ -38,8 +25,6 @@ func TestRetentionNeedsCurrentNodesAndEndsOnlyOnRequest(t *testing.T) {
 		return last
 	}
 
-	w.refused(fault.VersionMismatch, api.MirrorSet, retain(time.Hour), "node old")
-	upgraded.Store(true)
 	w.refused(fault.Usage, api.MirrorSet, retain(-time.Hour), "retain")
 	call(w, api.MirrorSet, retain(time.Hour))
 	limit := uint64(1)
@@ -48,8 +33,6 @@ func TestRetentionNeedsCurrentNodesAndEndsOnlyOnRequest(t *testing.T) {
 	}
 	w.refused(fault.Busy, api.MirrorRemove, name, "--retain off")
 
-	upgraded.Store(false) // space must be freed even then
-	w.refused(fault.VersionMismatch, api.MirrorSet, retain(2*time.Hour), "node old")
 	call(w, api.MirrorSet, retain(time.Minute))
 	if d := call(w, api.MirrorSet, retain(0)); d.Retain != 0 || recorded() >= 0 {
 		t.Errorf("off is recorded as %v: %+v", recorded(), d.Following)

@@ -30,7 +30,7 @@ func TestRecordsGoOnceASnapshotHasDroppedTheirDirectory(t *testing.T) {
 	slices.Sort(want)
 	c.startEvents()
 	sitetest.Run(t, policy.New(policy.Deps{
-		Bus: c.Bus, Node: c.Node, Log: c.Log, Timeouts: sitetest.Timeouts(t, policy.DefaultTimeouts()), Earlier: noEarlier, CompactAfter: 1,
+		Bus: c.Bus, Node: c.Node, Log: c.Log, Timeouts: sitetest.Timeouts(t, policy.DefaultTimeouts()), CompactAfter: 1,
 	}).Run)
 	sitetest.Eventually(t, "only the records of the dropped directory are gone", func() bool {
 		return slices.Equal(ok(c.Bus.Subjects(t.Context(), events.StreamPositions))(t), want)

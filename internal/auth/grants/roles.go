@@ -139,8 +139,7 @@ func policy() Grant {
 				events.StreamPools, events.StreamDirectories, events.StreamInstances, events.StreamNotifications, events.StreamPositions),
 			inspectSubjects(events.StreamLifecycle), each(compactSubjects, events.CompactedStreams()...),
 			[]string{
-				events.SnapshotSubject(events.StreamInstances, "*"), events.GapSubject(events.StreamInstances),
-				(&events.BarrierRaised{Stream: events.StreamInstances}).Subject(),
+				events.SnapshotSubject(events.StreamInstances, "*"),
 				events.PoolsSubject, events.DirectoriesSubject, events.NotifySubject, events.LifecyclesSubject,
 				api.DirectoryStatus.Subject(), api.ReportSubjects(events.ServiceReplayer),
 				api.ImageList.Subject(), api.SessionList.Subject(),
@@ -149,8 +148,9 @@ func policy() Grant {
 				api.SharedResolve.Subject(), api.SharedList.Subject(), api.HistoryRead.Subject(), rpc.PaceSubjects,
 				events.FenceSubject("*"),
 				jsAPI + "STREAM.PURGE." + events.StreamPositions, (&events.PositionsSwept{}).Subject(),
-				api.Connections, // to find the processes of earlier releases
 				api.AccessKeptOut.Subject(),
+				// A policy service of release 0.6.0 needs these to compact, and to create schedules.
+				"tidemark.instance.=barrier.first", "tidemark.instance.=barrier.gap", "$SYS.REQ.ACCOUNT.PING.CONNZ",
 			},
 		),
 		Subscribe: append(api.PolicySubjects(), rpc.PaceSubjects, api.AccessKeptOut.Subject()),

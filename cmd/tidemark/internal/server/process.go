@@ -29,7 +29,6 @@ import (
 	"tidemark/internal/base/processors"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/cluster/earlier"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/daemon/memorylimit"
 	"tidemark/internal/daemon/restoreguard"
@@ -265,7 +264,8 @@ func (p *process) startNATS(ctx context.Context) error {
 func (p *process) connect(ctx context.Context) error {
 	disks := p.disks()
 	cfg := bus.Config{
-		Name: earlier.NodeConnection(p.cfg.node), URL: p.cfg.NATSURL, Creds: p.cfg.Creds, CA: p.cfg.NATSCA,
+		// Under another name, a policy service of release 0.6.0 would take the node for an older one.
+		Name: "tidemark serve/" + p.cfg.node, URL: p.cfg.NATSURL, Creds: p.cfg.Creds, CA: p.cfg.NATSCA,
 		Log: p.log.With("part", "bus"), Space: disks,
 	}
 	cfg.Replicas = p.cfg.replicas()

@@ -7,7 +7,6 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
-	"tidemark/internal/cluster/earlier"
 	"tidemark/internal/cluster/lease"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/daemon/telemetry"
@@ -103,9 +102,6 @@ func (p *process) createServices(context.Context) error {
 		case servicePolicy:
 			s = policy.New(policy.Deps{
 				Bus: p.bus, Node: p.node, Log: p.log, Metrics: p.metrics, Dialer: p.creds.dialer, Timeouts: p.cfg.Timeouts.Policy,
-				Earlier: func(ctx context.Context, live []string) ([]string, error) {
-					return earlier.Processes(ctx, p.bus.Conn(), live)
-				},
 			})
 		case serviceNotifier:
 			s = notifier.New(notifier.Deps{

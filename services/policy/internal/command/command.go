@@ -30,8 +30,6 @@ type Config struct {
 	Timeouts timeouts.Timeouts
 	// FullStreams returns the control streams that fill up.
 	FullStreams func() []api.FullStream
-	// CheckReleases returns an error while a process of an earlier release runs. flaw says why that matters.
-	CheckReleases func(ctx context.Context, flaw string) error
 }
 
 // Commands answers the requests of operators, and the queries of peers.
@@ -43,15 +41,14 @@ type Commands struct {
 	log      *slog.Logger
 	timeouts timeouts.Timeouts
 
-	fullStreams   func() []api.FullStream
-	checkReleases func(ctx context.Context, flaw string) error
+	fullStreams func() []api.FullStream
 }
 
 // New returns the commands of a site.
 func New(c Config) *Commands {
 	return &Commands{
 		stateLog: c.StateLog, bus: c.Bus, remote: c.Remote, node: c.Node, log: c.Log, timeouts: c.Timeouts,
-		fullStreams: c.FullStreams, checkReleases: c.CheckReleases,
+		fullStreams: c.FullStreams,
 	}
 }
 

@@ -27,9 +27,6 @@ func (c *Commands) treeScheduleCreate(ctx context.Context, r api.TreeScheduleCre
 	if r.OfDirectory && r.Settings.Backup.Repo == "" {
 		return api.Schedule{}, fault.New(fault.Usage, "the schedule of a replica needs a repository")
 	}
-	if err := c.checkReleases(ctx, "which would ignore this schedule"); err != nil {
-		return api.Schedule{}, err
-	}
 	set := events.TreeScheduleSet{
 		Pool: root.Pool, Path: root.Path, Name: r.Name, Settings: r.Settings, At: statelog.Now(), OfDirectory: r.OfDirectory,
 	}

@@ -159,11 +159,6 @@ func (c *Commands) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Dir
 	if err := checkSettings(r); err != nil {
 		return api.Directory{}, err
 	}
-	if r.Retain != nil && *r.Retain > c.retention(name) {
-		if err := c.checkReleases(ctx, "which would retain nothing"); err != nil {
-			return api.Directory{}, err
-		}
-	}
 
 	var id events.DirectoryID
 	_, err = c.stateLog.Change(ctx, "configure "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
@@ -185,16 +180,6 @@ func (c *Commands) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Dir
 		return api.Directory{}, err
 	}
 	return c.describeIfKnown(id, name)
-}
-
-// retention returns how long a directory retains its past, or zero.
-func (c *Commands) retention(name events.DirectoryName) time.Duration {
-	return statelog.Get(c.stateLog, func(st *state.State) time.Duration {
-		if d, err := st.FindActive(name); err == nil {
-			return max(d.Settings.Retain, 0)
-		}
-		return 0
-	})
 }
 
 func checkSettings(r api.MirrorSettings) error {

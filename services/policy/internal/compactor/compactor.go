@@ -36,9 +36,6 @@ type Config struct {
 	Node     site.Node
 	Log      *slog.Logger
 	Timeouts timeouts.Timeouts
-	// Earlier describes the running processes of earlier releases, given the nodes that are alive. If it is nil they
-	// cannot be found, so the compactor only makes room.
-	Earlier func(ctx context.Context, liveNodes []string) ([]string, error)
 	// After replaces afterDefault, unless it is zero.
 	After uint64
 }
@@ -46,7 +43,7 @@ type Config struct {
 // Compactor compacts the control streams of a site.
 type Compactor struct {
 	cfg     Config
-	streams []*stream // in the order of their first compaction
+	streams []*stream // POOLS is the first
 
 	mu   sync.Mutex
 	full []api.FullStream
@@ -127,14 +124,7 @@ func (c *Compactor) makeRoom(ctx context.Context, s *stream, more uint64) error 
 
 // compactDue writes a snapshot of each control stream that has grown enough, and purges the messages that the snapshot
 // replaces. It first completes any purge that a policy service, at any node, has left undone.
-//
-// Earlier releases cannot read a compacted stream. So the first compaction waits until none of them runs. It also
-// includes DIRECTORIES and POOLS even if they are not due, because their compaction keeps such releases from starting
-// again.
 func (c *Compactor) compactDue(ctx context.Context) error {
-	if c.cfg.Earlier == nil { // processes of earlier releases cannot be detected, so nothing is compacted
-		return nil
-	}
 	for _, s := range c.streams {
 		if err := c.purge(ctx, s); err != nil {
 			return err
@@ -145,13 +135,10 @@ func (c *Compactor) compactDue(ctx context.Context) error {
 	if !slices.ContainsFunc(c.streams, due) {
 		return nil
 	}
-	if slices.ContainsFunc(c.streams, (*stream).lacksBarrier) {
-		if err := c.CheckReleases(ctx, "which cannot read a compacted stream"); err != nil {
-			return err
-		}
-	}
 	for _, s := range c.streams {
-		if due(s) || s.lacksBarrier() {
+		// The first snapshot of POOLS marks the site as compacted, before any other stream loses a message.
+		marksSite := s.name == events.StreamPools && s.snapshotAt == 0
+		if due(s) || marksSite {
 			if err := c.round(ctx, s); err != nil {
 				return err
 			}
@@ -172,13 +159,6 @@ func (s *stream) isDue(after uint64) bool {
 	manyMessages := since >= max(after, s.snapshot.Facts)
 	manyBytes := since >= largeMin && s.state.Bytes > 4*bus.PurgeSlack+2*s.snapshot.Bytes
 	return manyMessages || manyBytes
-}
-
-// lacksBarrier reports whether the stream is DIRECTORIES or POOLS, and has no snapshot yet. Compacting these two
-// streams raises the barrier that stops earlier releases (see [events.Barrier]), so they must be compacted before any
-// other stream is purged.
-func (s *stream) lacksBarrier() bool {
-	return s.snapshot.Begun == 0 && (s.name == events.StreamDirectories || s.name == events.StreamPools)
 }
 
 // report records the streams that [Compactor.Full] returns, after a check that ended with err. If the check failed,

@@ -4,12 +4,12 @@
 //
 //	step      what                                                 if the service dies after it
 //	room      raise the limit of a nearly full stream              a later check restores the limit
-//	barrier   the facts that will stop earlier releases            they have no effect yet
+//	identity  in POOLS, repeat the site's identity                 the next round repeats it again
 //	begin     StreamSnapshotBegun, at the sequence to be covered   this node begins again, or another after a while
 //	await     the notifier has published the events up to there
 //	parts     StreamSnapshotPart                                   readers skip them
 //	end       StreamSnapshotEnded: the commit point                readers take the snapshot; any service purges
-//	purge     the barrier's gap, then the oldest messages          any service repeats it
+//	purge     the oldest messages                                  any service repeats it
 //
 // Invariants:
 //
@@ -19,6 +19,6 @@
 //   - A complete snapshot is all that our own services need of what it covers. The only one that needs each fact is the
 //     notifier, for its events, and the end waits for that. Nothing waits for an operator's reader.
 //   - A purge follows a sync, and a reading of the whole snapshot. It stays [bus.PurgeSlack] before the beginning.
-//   - No snapshot is begun while a process of an earlier release runs, or without the permission to purge.
-//   - DIRECTORIES is purged first, and POOLS second, as [events.Barrier] requires.
+//   - No snapshot is begun without the permission to purge.
+//   - POOLS always has a message with the site's identity, and is compacted before any other stream.
 package compactor

@@ -1,11 +1,10 @@
 package compactor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"tidemark/events"
@@ -25,34 +24,11 @@ const (
 	awaitDelayMax = time.Second
 )
 
-// CheckReleases returns an error while a process of an earlier release is known to run at the site. flaw is a clause
-// for the error message that says why that matters, such as "which would ignore this schedule".
-func (c *Compactor) CheckReleases(ctx context.Context, flaw string) error {
-	if c.cfg.Earlier == nil {
-		return nil
-	}
-	nodes := statelog.Get(c.cfg.StateLog, func(st *state.State) (nodes []string) {
-		for k := range st.Instances {
-			nodes = append(nodes, k.Node)
-		}
-		return nodes
-	})
-	slices.Sort(nodes)
-	earlier, err := c.cfg.Earlier(ctx, slices.Compact(nodes))
-	switch {
-	case err != nil:
-		return fmt.Errorf("look for processes of earlier releases: %w", err)
-	case len(earlier) > 0:
-		return fault.New(fault.VersionMismatch, "an earlier release, %s, still runs: %s", flaw, strings.Join(earlier, ", "))
-	}
-	return nil
-}
-
 // round compacts one control stream. It publishes the beginning of a snapshot, reduces all earlier messages to the
 // facts that are still needed, and publishes those facts in parts. A last message completes the snapshot. It then
 // purges the messages that the snapshot replaces.
 func (c *Compactor) round(ctx context.Context, s *stream) error {
-	begun, barrier, err := c.begin(ctx, s)
+	begun, identity, err := c.begin(ctx, s)
 	if err != nil {
 		return err
 	}
@@ -65,10 +41,10 @@ func (c *Compactor) round(ctx context.Context, s *stream) error {
 	}
 
 	parts, end := events.SplitSnapshot(s.name, begun, facts)
-	end.Barrier = barrier
+	end.Barrier = identity
 	end.Chain = chain
 	end.At = statelog.Now()
-	if end.PurgeBelow, err = c.cfg.Bus.PurgePoint(ctx, s.name, barrier); err != nil {
+	if end.PurgeBelow, err = c.cfg.Bus.PurgePoint(ctx, s.name, cmp.Or(identity, begun)); err != nil {
 		return err
 	}
 	roomErr := c.makeRoom(ctx, s, end.Bytes)
@@ -111,10 +87,10 @@ func newest[F any, P interface {
 	return m.Sequence, err
 }
 
-// begin starts a snapshot of a stream. It publishes the barrier (the facts that will stop earlier releases from reading
-// the compacted stream), and then the message that begins the snapshot. It returns the sequences of both. It returns
-// errBusy or [bus.ErrOvertaken] if another node's policy service is already writing a snapshot.
-func (c *Compactor) begin(ctx context.Context, s *stream) (begun, barrier uint64, err error) {
+// begin publishes the message that begins a snapshot of a stream. In POOLS it first repeats the site's identity. It
+// returns the sequences of both. It returns errBusy or [bus.ErrOvertaken] if another node's policy service is already
+// writing a snapshot.
+func (c *Compactor) begin(ctx context.Context, s *stream) (begun, identity uint64, err error) {
 	b := c.cfg.Bus
 	last := events.StreamSnapshotBegun{Stream: s.name}
 	previous, err := newest(ctx, b, s.name, &last)
@@ -130,34 +106,23 @@ func (c *Compactor) begin(ctx context.Context, s *stream) (begun, barrier uint64
 	if err := b.Purge(ctx, s.name, "", 0); err != nil {
 		return 0, 0, err
 	}
-	if barrier, err = c.raiseBarrier(ctx, s.name); err != nil {
-		return 0, 0, err
+	if s.name == events.StreamPools {
+		if identity, err = c.repeatIdentity(ctx); err != nil {
+			return 0, 0, err
+		}
 	}
 	beginning := &events.StreamSnapshotBegun{Stream: s.name, Node: c.cfg.Node.Name, At: statelog.Now()}
 	begun, err = b.PublishOver(ctx, s.name, previous, beginning)
-	return begun, barrier, err
+	return begun, identity, err
 }
 
-// raiseBarrier publishes the facts of [events.Barrier] in a stream, and returns the sequence of the first. Once the
-// stream is purged, these facts stop earlier releases, which cannot read its snapshot.
-func (c *Compactor) raiseBarrier(ctx context.Context, stream string) (first uint64, err error) {
-	if stream == events.StreamPools { // its barrier repeats the site's identity, which must not change meanwhile
-		return c.cfg.StateLog.Commit(ctx, stream, func(st *state.State) (events.Fact, error) {
-			id := st.Identity(c.cfg.Node.Site)
-			identity := &events.SiteNumbered{Site: id.UUID, Name: id.Name, Number: id.Number, At: statelog.Now()}
-			return events.Barrier(stream, identity)[0], nil
-		})
-	}
-	for i, f := range events.Barrier(stream, nil) {
-		seq, err := c.cfg.Bus.Publish(ctx, stream, f)
-		if err != nil {
-			return 0, err
-		}
-		if i == 0 {
-			first = seq
-		}
-	}
-	return first, nil
+// repeatIdentity publishes the site's identity again, and returns its sequence. A starting process looks for the last
+// message of that subject, and would found a new site if a purge had left none.
+func (c *Compactor) repeatIdentity(ctx context.Context) (uint64, error) {
+	return c.cfg.StateLog.Commit(ctx, events.StreamPools, func(st *state.State) (events.Fact, error) {
+		id := st.Identity(c.cfg.Node.Site)
+		return &events.SiteNumbered{Site: id.UUID, Name: id.Name, Number: id.Number, At: statelog.Now(), Compacted: true}, nil
+	})
 }
 
 // awaitEvents waits until the notifier service has processed a stream up to the sequence begun, at which a snapshot
@@ -280,20 +245,13 @@ func (c *Compactor) purge(ctx context.Context, s *stream) error {
 	return nil
 }
 
-// purgeCovered deletes the messages that a completed snapshot replaces. Earlier releases cannot read snapshots, and
-// would silently miss those messages. So a first purge, of a single subject, makes such releases fail when they read
-// the stream; see [events.Barrier]. The second purge then deletes the old messages.
+// purgeCovered deletes the messages that a completed snapshot replaces. In POOLS it first deletes the earlier records of
+// the site's identity, so that only the one with [events.SiteNumbered].Compacted is left.
 func purgeCovered(ctx context.Context, b *bus.Bus, end events.StreamSnapshotEnded) error {
-	subject := events.GapSubject(end.Stream)
-	below := end.Begun
-	// POOLS gets no gap. Its barrier repeats the site's identity in a form that earlier releases do not know, so the first
-	// purge deletes the older records of the identity, which they can read.
 	if end.Stream == events.StreamPools {
-		subject = (&events.SiteNumbered{}).Subject()
-		below = end.Barrier
-	}
-	if err := b.Purge(ctx, end.Stream, subject, below); err != nil {
-		return err
+		if err := b.Purge(ctx, end.Stream, (&events.SiteNumbered{}).Subject(), end.Barrier); err != nil {
+			return err
+		}
 	}
 	return b.Purge(ctx, end.Stream, "", end.PurgeBelow)
 }
