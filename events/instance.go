@@ -35,7 +35,7 @@ type Heartbeat struct {
 }
 
 // InstanceAdded records the first heartbeat of a service of a node, or of a new incarnation of it. It is repeated once
-// if a notifier of an earlier release left out a trait.
+// if a notifier of release 0.6.0 has left out the level.
 type InstanceAdded struct {
 	Node        string `json:"node"`
 	Service     string `json:"service"`
@@ -51,25 +51,21 @@ type Traits struct {
 	// Zone is the node's failure domain, such as a rack or a room. If it is empty, the node fails independently of all
 	// others.
 	Zone string `json:"zone,omitempty"`
-	// Seats is set by a release that distinguishes a standby's seat from the owner's.
-	Seats bool `json:"seats,omitempty"`
-	// Soft is set by a release that supports the role [SoftMaster].
-	Soft bool `json:"soft,omitempty"`
 	// URL is where other sites reach the node; empty unless the site's NATS is a cluster.
 	URL string `json:"url,omitempty"`
-	// FailureTimeout is zero unless the site's NATS is a cluster, and up to release 0.2.0.
+	// FailureTimeout is zero unless the site's NATS is a cluster.
 	FailureTimeout FailureTimeout `json:"failure_timeout,omitempty"` // nanoseconds
 	// Authority is the certificate, in PEM, of the site's own authority, if that has signed the certificate at URL.
 	Authority string `json:"authority,omitempty"`
-	// PairingKeys is set by a release that supports [PairingKeys].
-	PairingKeys bool `json:"pairing_keys,omitempty"`
-	// Drills is set by a release that supports [Source].Plan and [DrillRecorded].
-	Drills bool `json:"drills,omitempty"`
-	// Ends is set by a release that supports [DirectoryEnd], [DirectoryRenamed], [MirrorDefaultsSet] and
-	// [PeerAdded].Bandwidth.
-	Ends bool `json:"ends,omitempty"`
 	// Level is the protocol level of the node's release.
 	Level Level `json:"level,omitempty"`
+
+	// A node always sets these, because release 0.6.0 refuses some commands beside a node that does not.
+	Seats       bool `json:"seats,omitempty"`
+	Soft        bool `json:"soft,omitempty"`
+	PairingKeys bool `json:"pairing_keys,omitempty"`
+	Drills      bool `json:"drills,omitempty"`
+	Ends        bool `json:"ends,omitempty"`
 }
 
 // FormerIncarnations is how many ended incarnations of each instance a site remembers, and so refuses to add again.

@@ -123,7 +123,7 @@ func (f *fixture) beats(node, incarnation string) (stop func()) {
 }
 
 func (f *fixture) beat(node, incarnation string, leaving bool) {
-	err := f.bus.Send(&events.Heartbeat{Node: node, Service: events.ServiceJournal, Incarnation: incarnation, Leaving: leaving})
+	err := f.bus.Send(&events.Heartbeat{Node: node, Service: events.ServiceJournal, Incarnation: incarnation, Level: events.LevelNewest, Leaving: leaving})
 	if err != nil {
 		f.t.Error(err)
 	}

@@ -148,7 +148,13 @@ func (d *Detector) decideInstance(s *State, k Key, now time.Time) events.Fact {
 			At: events.InstantOf(now),
 		}
 	}
-	return completeTraits(k, known, latest)
+	// A notifier of release 0.6.0 records an instance without its level.
+	if known.Incarnation == latest.incarnation && known.Level < latest.traits.Level {
+		return &events.InstanceAdded{
+			Node: k.Node, Service: k.Service, Incarnation: known.Incarnation, Traits: latest.traits, Lease: known.Lease, At: known.Since,
+		}
+	}
+	return nil
 }
 
 const (
@@ -172,7 +178,8 @@ func (s *Service) listen() (*nats.Subscription, error) {
 	return sub, nil
 }
 
-// handleHeartbeat records a heartbeat, and wakes watchLiveness if the instance is new or leaving.
+// handleHeartbeat records a heartbeat, and wakes watchLiveness if the instance is new or leaving. It ignores a new
+// instance whose release is no longer supported.
 func (s *Service) handleHeartbeat(m *nats.Msg) {
 	fact, err := events.Unmarshal(m.Data)
 	h, ok := fact.(*events.Heartbeat)
@@ -182,11 +189,24 @@ func (s *Service) handleHeartbeat(m *nats.Msg) {
 		s.log.Debug("heartbeat ignored", "subject", m.Subject, "error", err)
 		return
 	}
+	// Releases 0.5.0 and 0.6.0 send the same heartbeat, so only an older one can be told.
+	tooOld := h.Level == 0 && !h.Ends
+	if tooOld {
+		s.logTooOld.Do(func() {
+			s.log.Error("a node's release is too old to run beside this one: upgrade all nodes to 0.6.0 first, or upgrade with all of them stopped",
+				"node", h.Node)
+		})
+	}
+
 	s.mu.Lock()
-	s.detector.RecordHeartbeat(s.state, h, time.Now())
 	known := s.state.Instances[Key{h.Node, h.Service}]
+	registered := known.Alive && known.Incarnation == h.Incarnation
+	// An old node's own notifier may have registered it. To call it silent would make it lose its directories again and again.
+	if !tooOld || registered {
+		s.detector.RecordHeartbeat(s.state, h, time.Now())
+	}
 	s.mu.Unlock()
-	if known.Alive && known.Incarnation == h.Incarnation && !h.Leaving {
+	if registered && !h.Leaving {
 		return
 	}
 	wait.Wake(s.livenessChanged)

@@ -240,18 +240,14 @@ func TestWaitingIsTheDifference(t *testing.T) {
 	})
 }
 
-// In a rolling upgrade, a notifier of an earlier release can be the first to hear an upgraded node.
-func TestTraitsAreAddedToAnEarlierRecord(t *testing.T) {
-	timeout := events.FailureTimeout(10 * time.Second)
-	for lease, traits := range map[uint64]events.Traits{
-		0: {Zone: "z", FailureTimeout: timeout}, 7: {Zone: "z", FailureTimeout: timeout}, 8: {Zone: "z", PairingKeys: true},
-		9: {Zone: "z", Ends: true},
-	} {
+// In a rolling upgrade, a notifier of release 0.6.0 can be the first to hear an upgraded node.
+func TestLevelIsAddedToARecord(t *testing.T) {
+	for _, lease := range []uint64{0, 7} {
 		e := newEar()
 		want := events.InstanceAdded{Node: "a", Service: "journal", Incarnation: "1", Zone: "z", Lease: lease, At: 5}
 		e.state.Evolve(1, &want)
 		e.expect(t, 0, "") // not heard here yet
-		want.Traits = traits
+		want.Level = events.LevelNewest
 		beat := events.Heartbeat{Node: "a", Service: "journal", Incarnation: "1", Traits: want.Traits, Lease: &events.LeaseState{Taken: lease}}
 		e.roster.RecordHeartbeat(e.state, &beat, e.at(1))
 		if got := e.roster.Decide(e.state, e.at(1)); !reflect.DeepEqual(got, []events.Fact{&want}) {

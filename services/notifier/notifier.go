@@ -12,6 +12,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/time/rate"
 
 	"tidemark/events"
 	"tidemark/internal/base/wait"
@@ -69,6 +70,8 @@ type Service struct {
 	leased chan struct{}
 	// fold updates state from INSTANCES and NOTIFICATIONS, and appends to them.
 	fold *bus.Fold
+	// logTooOld paces the error about a node of an unsupported release.
+	logTooOld rate.Sometimes
 
 	mu          sync.Mutex // protects the fields below; never held during I/O
 	state       *State
@@ -87,6 +90,7 @@ func New(d Deps) *Service {
 		bus: d.Bus, node: d.Node, log: d.Log.With("service", "notifier"), timeouts: cmp.Or(d.Timeouts, DefaultTimeouts()),
 		metrics:         newMetrics(d.Metrics),
 		ready:           make(chan struct{}),
+		logTooOld:       rate.Sometimes{Interval: time.Minute},
 		livenessChanged: make(chan struct{}, 1),
 		work:            make(chan struct{}, 1),
 		due:             make(chan struct{}, 1),

@@ -57,7 +57,7 @@ func TestLiveness(t *testing.T) {
 func TestImplausibleHeartbeats(t *testing.T) {
 	f := newFixture(t)
 	f.start()
-	body, err := events.Marshal(&events.Heartbeat{Node: "a", Service: "journal", Incarnation: "1"})
+	body, err := events.Marshal(&events.Heartbeat{Node: "a", Service: "journal", Incarnation: "1", Level: events.LevelNewest})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,6 +73,7 @@ func TestImplausibleHeartbeats(t *testing.T) {
 	for _, bad := range []*events.Heartbeat{
 		{Node: "..", Service: "journal", Incarnation: "1"}, {Node: "a", Service: "a/b", Incarnation: "1"}, {Node: "a", Service: "journal"},
 	} {
+		bad.Level = events.LevelNewest
 		if err := f.bus.Send(bad); err != nil {
 			t.Fatal(err)
 		}
@@ -80,6 +81,24 @@ func TestImplausibleHeartbeats(t *testing.T) {
 	f.beat("z", "1", false)
 	f.eventually("the good one is heard", func() bool { return len(f.instances()) > 0 })
 	if got := f.instances(); !slices.Equal(got, []string{"+z1"}) {
+		t.Errorf("got %q", got)
+	}
+}
+
+func TestOnlySupportedReleasesAreAdded(t *testing.T) {
+	f := newFixture(t)
+	f.start()
+	for _, h := range []*events.Heartbeat{
+		{Node: "a", Seats: true, Soft: true, PairingKeys: true, Drills: true},             // release 0.4.0
+		{Node: "b", Seats: true, Soft: true, PairingKeys: true, Drills: true, Ends: true}, // release 0.6.0
+	} {
+		h.Service, h.Incarnation = events.ServiceJournal, "1"
+		if err := f.bus.Send(h); err != nil {
+			t.Fatal(err)
+		}
+	}
+	f.eventually("b is added", func() bool { return len(f.instances()) > 0 })
+	if got := f.instances(); !slices.Equal(got, []string{"+b1"}) {
 		t.Errorf("got %q", got)
 	}
 }

@@ -15,11 +15,7 @@ type Instance struct {
 	Alive       bool
 	Since       events.Instant
 	Lease       uint64 // see [events.InstanceAdded]
-	// FailureTimeout, PairingKeys, Drills, Ends and Level are those of [events.Traits].
-	FailureTimeout events.FailureTimeout
-	PairingKeys    bool
-	Drills, Ends   bool
-	Level          events.Level
+	Level       events.Level
 	// Silent is when the instance was presumed dead for lack of heartbeats. It is zero if the instance is alive or has
 	// left.
 	Silent events.Instant
@@ -100,10 +96,6 @@ func (s *State) applyAdded(f *events.InstanceAdded) {
 	i.Since = f.At
 	i.Silent = 0
 	i.Lease = f.Lease
-	i.FailureTimeout = f.FailureTimeout
-	i.PairingKeys = f.PairingKeys
-	i.Drills = f.Drills
-	i.Ends = f.Ends
 	i.Level = f.Level
 	s.Instances[k] = i
 }

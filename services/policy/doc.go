@@ -76,7 +76,7 @@
 //	                                     └─────────► why not: logged once; always in `mirror available`
 //
 // Peers are polled periodically: sooner after a change, and less often if listing is slow. One request lists a pool.
-// Peers of release 0.1.0 omit history IDs from the list, so those are requested one by one where the decision depends
+// The history IDs that a peer's policy service does not know yet are requested one by one, where the decision depends
 // on them. A tree adds exactly what `mirror add` would add by name. A peer's replica counts like its own directory, so
 // trees extend through chains of sites. The exception is a directory that this site created and removed: it is not
 // taken back from the remaining replicas, until a snapshot drops it after 256 later removals.

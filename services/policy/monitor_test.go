@@ -352,8 +352,8 @@ func TestOldLeaveRequest(t *testing.T) {
 	west.eventually("a new one does", func() bool { return len(west.peers()) == 0 })
 }
 
-// A leave request without a token, as from release 0.1.0, ends only the peering that it was verified for: the site may
-// have rejoined during the check.
+// A leave request without a token ends only the peering that it was verified for: the site may have rejoined
+// during the check.
 func TestLeaveRequestWithoutAToken(t *testing.T) {
 	t.Parallel()
 	east := newWorld(t, "east")
@@ -371,8 +371,8 @@ func TestLeaveRequestWithoutAToken(t *testing.T) {
 	}
 }
 
-// What the first release answers, or does not, is no failure.
-func TestPeerOfTheFirstRelease(t *testing.T) {
+// A peer whose NATS server answers is reached, although nothing there answers hellos.
+func TestPeerThatAnswersNoHello(t *testing.T) {
 	t.Parallel()
 	east, old := stand(t, "east"), newWorld(t, "old")
 	old.answer(func(context.Context, events.DirectoryName) (api.Directory, error) { return api.Directory{}, nil })

@@ -127,13 +127,6 @@ func (s *peerSite) webToken() string {
 	return call(s.world, api.PeerToken, api.PeerTokenRequest{Pool: "web"}).Token
 }
 
-// runNode records that a node has started with this release, or with an earlier one.
-func (s *peerSite) runNode(incarnation string, current bool) {
-	s.publish(events.StreamInstances, &events.InstanceAdded{
-		Node: "other", Service: events.ServiceReplayer, Incarnation: incarnation, PairingKeys: current,
-	})
-}
-
 func TestNewPairingNeverAdmitsTheSiteKey(t *testing.T) {
 	tier.Medium(t)
 	t.Parallel()
@@ -199,7 +192,7 @@ func TestSwitchContinuesFromEveryStep(t *testing.T) {
 	}
 }
 
-// The gate of an external server may be down, or of an earlier release.
+// The gate of an external server may be down.
 func TestSwitchWaitsForTheServer(t *testing.T) {
 	tier.Medium(t)
 	t.Parallel()
@@ -220,19 +213,17 @@ func TestSwitchWaitsForTheServer(t *testing.T) {
 	west.awaitLogin(east, true)
 }
 
-// A node of an earlier release has only the site key, and admits only that.
-func TestEarlierNodeKeepsTheSiteKeys(t *testing.T) {
-	tier.Medium(t)
+func TestSiteKeyStaysRefused(t *testing.T) {
 	t.Parallel()
-	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.Hello = 200 * time.Millisecond })
 	east, west := keyedSite(t, "east"), keyedSite(t, "west")
-	west.runNode("1", false)
-	west.eventually("west knows its node", func() bool { return len(call(west.world, api.SiteInfo, api.Nothing{}).Instances) == 1 })
-	west.follows(east.world, events.ReceiveAndSend)
-	for i, current := range []bool{false, true, false, true} {
-		west.runNode(string(rune('2'+i)), current)
-		west.awaitLogin(east, current)
-		east.awaitLogin(west, current)
+	switched := events.PairingKeys{PairingKey: west.keyAt(east).Public(), PairingKeyOnly: true}
+	east.record("vms", west, events.SendOnly, switched)
+	for _, key := range []string{"", switched.PairingKey} {
+		signed := ok(west.dialer.Sign(api.SharedHello.At("vms").Subject(), "vms", api.Hello{From: west.uuid(), To: east.uuid(), PairingKey: key}))(t)
+		reply := call(east.world, api.SharedHello.At("vms"), signed)
+		if got := east.keysOf("vms"); got != switched || !reply.HasPairingKey || reply.Level != events.LevelNewest {
+			t.Errorf("after a hello with the key %q: %+v, and the reply %+v", key, got, reply)
+		}
 	}
 }
 
@@ -381,7 +372,7 @@ func TestPeerStaysConfined(t *testing.T) {
 	east, west := keyedSite(t, "east"), keyedSite(t, "west")
 	run := func(s *peerSite, incarnation string, level events.Level) {
 		s.publish(events.StreamInstances, &events.InstanceAdded{
-			Node: "other", Service: events.ServiceReplayer, Incarnation: incarnation, PairingKeys: true, Level: level,
+			Node: "other", Service: events.ServiceReplayer, Incarnation: incarnation, Level: level,
 		})
 	}
 	await := func(what string, hasPass, confined bool) {
@@ -425,40 +416,9 @@ func TestOpenSitesPairAgainUnderAnotherKey(t *testing.T) {
 func TestOpenSitesSwitchByReplies(t *testing.T) {
 	t.Parallel()
 	east, west := siteWithKey(t, "east", false), siteWithKey(t, "west", false)
-	west.follows(east.world, events.ReceiveAndSend)
-	for i, current := range []bool{false, true} {
-		west.runNode(string(rune('1'+i)), current)
-		west.eventually("west has switched", func() bool {
-			return west.keysOf("vms").DialsWithPairingKey == current && east.keysOf("vms").PairingKeyOnly == current
-		})
-	}
-}
-
-// A site's policy service may have gone back to an earlier release, while its gate has not.
-func TestSiteKeepsTheKeyThatWorks(t *testing.T) {
-	tier.Medium(t)
-	t.Parallel()
-	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.Hello = 200 * time.Millisecond })
-	east, west := keyedSiteWithoutUsers(t, "east"), keyedSite(t, "west")
-	stopGate := east.syncUsers()
-	west.follows(east.world, events.ReceiveOnly)
-	west.awaitLogin(east, true)
-	stopGate()
-	east.runNode("1", false)
-	east.eventually("east has dropped the pairing key", func() bool { return east.keysOf("vms").PairingKey == "" })
-	hellos, err := east.bus.Conn().SubscribeSync(api.SharedHello.At("vms").Subject())
-	if err != nil {
-		t.Fatal(err)
-	}
-	east.eventually("west has applied a whole reply", func() bool {
-		n, _, _ := hellos.Pending()
-		return n >= 2
+	east.record("vms", west, events.SendOnly, events.PairingKeys{})
+	west.publish(events.StreamPools, &events.PeerAdded{
+		Pool: "vms", Peer: east.uuid(), Site: "east", Direction: events.ReceiveOnly, Key: east.dialer.Public(), URL: east.server.URL(), At: 1,
 	})
-	for _, fact := range west.facts(events.StreamPools) {
-		if f, ok := fact.(*events.PeerAdded); ok && !f.DialsWithPairingKey {
-			t.Fatal("west has given up the only key that works")
-		}
-	}
-	east.syncUsers()
-	west.awaitLogin(east, false)
+	west.eventually("west has switched", func() bool { return west.keysOf("vms").DialsWithPairingKey && east.keysOf("vms").PairingKeyOnly })
 }

@@ -305,13 +305,13 @@ func (a *agent) releaseAll(ctx context.Context, acquired []*events.AcquireReques
 	_ = group.Wait() // each has logged its own error
 }
 
-// traits returns what this node announces about itself in heartbeats: its zone, its failure timeout, the features of
-// its release, and in a NATS cluster its address. If the site's nodes share one NATS server, no address is announced,
+// traits returns what this node announces about itself in heartbeats: its zone, its failure timeout, its protocol
+// level, and in a NATS cluster its address. If the site's nodes share one NATS server, no address is announced,
 // because the address at which one machine reaches that server may be useless to other sites.
 func (a *agent) traits() events.Traits {
 	t := events.Traits{
-		Zone: a.node.Zone, FailureTimeout: a.node.FailureTimeout,
-		Seats: true, Soft: true, PairingKeys: true, Drills: true, Ends: true, Level: events.LevelNewest,
+		Zone: a.node.Zone, FailureTimeout: a.node.FailureTimeout, Level: events.LevelNewest,
+		Seats: true, Soft: true, PairingKeys: true, Drills: true, Ends: true,
 	}
 	if a.bus.Replicas() > 1 {
 		t.URL = redact.URL(a.node.URL)

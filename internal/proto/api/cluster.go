@@ -162,7 +162,7 @@ type Servers struct {
 
 // ServerListRequest asks for [Servers].
 type ServerListRequest struct {
-	// Troubles requests only [Servers.Troubles], which is fast. Release 0.2.0 ignores it.
+	// Troubles requests only [Servers.Troubles], which is fast.
 	Troubles bool `json:"troubles,omitempty"`
 }
 

@@ -18,19 +18,18 @@ var MirrorKeep = ofSite[events.DirectoryName, Directory]("mirror.keep", rpc.Take
 const RemovedMax = 256
 
 // RemovedAt asks a peer which directories it knows to have been removed by their primaries. Each of the histories
-// identifies one directory to ask about. A peer of an earlier release reports no removals.
+// identifies one directory to ask about.
 func RemovedAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, histories ...string) ([]SharedDirectory, error) {
 	return Removals(ctx, ToSite(nc), SharedFilter{Pool: peer.PoolThere(), Removed: histories})
 }
 
 // Removals asks a site which of the directories in f.Removed, identified by their histories, were removed by their
-// primaries. It splits a long list into several requests, and drops invalid replies. A site of an earlier release
-// refuses the request, which counts as no removals.
+// primaries. It splits a long list into several requests, and drops invalid replies.
 func Removals(ctx context.Context, site Target, f SharedFilter) (all []SharedDirectory, _ error) {
 	for chunk := range slices.Chunk(f.Removed, RemovedMax) {
 		f.Removed = chunk
 		got, err := SharedList.At(f.Pool).Call(ctx, site, f)
-		if err != nil && !rpc.IsUnknownField(err) {
+		if err != nil {
 			return nil, err
 		}
 		all = append(all, got...)

@@ -13,8 +13,7 @@ import (
 type PeerTokenRequest struct {
 	Pool    string        `json:"pool"`
 	Expires time.Duration `json:"expires"` // nanoseconds; zero is 24 hours
-	// OmitAuthority asks for a token that releases 0.1.0 and 0.2.0 can read. They reject the field, also if it is
-	// false.
+	// OmitAuthority asks for a token without the site's authority, which the importing site then gets as a file.
 	OmitAuthority *bool `json:"omit_authority,omitempty"`
 }
 
@@ -50,11 +49,11 @@ type JoinRequest struct {
 	Key string `json:"key,omitempty"`
 	// Auth is set if the NATS at URL requires authentication.
 	Auth bool `json:"auth,omitempty"`
-	// RemotePool is the pool's name at the importing site, if that differs. Release 0.1.0 rejects the field.
+	// RemotePool is the pool's name at the importing site, if that differs.
 	RemotePool string `json:"remote_pool,omitempty"`
-	// Authority is that of [Endpoint], for URL. Releases 0.1.0 and 0.2.0 reject the field.
+	// Authority is that of [Endpoint], for URL.
 	Authority string `json:"authority,omitempty"`
-	// Offer has a [KeyOffer] as its body. Releases up to 0.3.0 reject the field.
+	// Offer has a [KeyOffer] as its body.
 	Offer *Signed `json:"key_offer,omitempty"`
 }
 
@@ -180,7 +179,7 @@ type Contact struct {
 	URL  string `json:"url"` // where it is reached
 	// Pools are the pools that the peer shares.
 	Pools []string `json:"pools"`
-	// SiteKeyRefused is set if this site refuses the peer's site key, the only one that releases up to 0.3.0 have.
+	// SiteKeyRefused is set if this site refuses the peer's site key.
 	SiteKeyRefused bool `json:"site_key_refused,omitempty"`
 	// Unconfined is set if this site requires keys, and the peer may still send requests to its JetStream.
 	Unconfined bool `json:"unconfined,omitempty"`
@@ -241,7 +240,9 @@ type Hello struct {
 	Pools   []string `json:"pools"` // that the sender believes it shares with the other site, by their names there
 	// Answering is set if this hello is sent while answering another. The receiver replies from its current state.
 	Answering bool `json:"answering,omitempty"`
-	// PairingKey is the public half of the sender's pairing key. It is empty while a node there runs a release up to 0.3.0.
+	// Level is the lowest protocol level among the sender's live nodes.
+	Level events.Level `json:"level,omitempty"`
+	// PairingKey is the public half of the sender's pairing key.
 	PairingKey string `json:"pairing_key,omitempty"`
 	// DialsWithPairingKey is set if the sender no longer needs its site key to log in.
 	DialsWithPairingKey bool `json:"dials_with_pairing_key,omitempty"`
@@ -261,7 +262,9 @@ type HelloReply struct {
 	BackError string       `json:"back_error,omitempty"`
 	// Ended are those of the pools that are no longer shared.
 	Ended []Ending `json:"ended,omitempty"`
-	// HasPairingKey is set unless a node of the replying site runs a release up to 0.3.0.
+	// Level is as in [Hello].
+	Level events.Level `json:"level,omitempty"`
+	// HasPairingKey is only sent: without it, release 0.6.0 would admit the site key again.
 	HasPairingKey bool `json:"has_pairing_key,omitempty"`
 	// AdmitsPairingKey is set if the replying site admits the sender's pairing key.
 	AdmitsPairingKey bool `json:"admits_pairing_key,omitempty"`

@@ -81,20 +81,21 @@ type Site struct {
 	UUID      string     `json:"uuid"`
 	Number    uint16     `json:"number"`
 	Instances []Instance `json:"instances"`
-	// Now is the time on the clock of the node that answers. Releases up to 0.4.0 send none.
+	// Level is the lowest protocol level among the live nodes and the policy service that answers.
+	Level events.Level `json:"level,omitempty"`
+	// Now is the time on the clock of the node that answers.
 	Now events.Instant `json:"now,omitempty"`
 	// Silent are the instances that fell silent and have not returned. Their Since is when they fell silent.
 	Silent []Instance `json:"silent,omitempty"`
 	// NoQuorum is set while the site's streams have no quorum. The reply is then one node's last known state.
 	NoQuorum bool `json:"no_quorum,omitempty"`
-	// Endpoint is how other hosts reach the site. Releases 0.1.0 and 0.2.0 send none.
+	// Endpoint is how other hosts reach the site.
 	Endpoint Endpoint `json:"endpoint,omitzero"`
 	// FullStreams are the control streams that fill up, because policy cannot compact them.
 	FullStreams []FullStream `json:"full_streams,omitempty"`
-	// Drills are those of the recovery plans, by name. Releases up to 0.3.0 send none.
+	// Drills are those of the recovery plans, by name.
 	Drills []PlanDrills `json:"drills,omitempty"`
-	// Transitions has the directories that were added or removed a moment ago, unless that has failed. Releases up to
-	// 0.4.0 send none.
+	// Transitions has the directories that were added or removed a moment ago, unless that has failed.
 	Transitions map[events.DirectoryID]Transition `json:"transitions,omitempty"`
 	// Excluded are the directories and trees that an operator has left out of a followed tree, sorted.
 	Excluded []string `json:"excluded,omitempty"`
@@ -137,15 +138,15 @@ type Instance struct {
 	FailureTimeout events.FailureTimeout `json:"failure_timeout,omitempty"` // nanoseconds
 }
 
-// Pool is a named set of directories. It is also a request, so a field that an earlier release lacks must be omitted
-// when it is not set.
+// Pool is a named set of directories. It is also a request, so a field that the previous release lacks must be
+// omitted when it is not set.
 type Pool struct {
 	Pool        string `json:"pool"`
 	Mirroring   bool   `json:"mirroring"`
 	Directories int    `json:"directories"`
 	Peers       int    `json:"peers"`
 	// Masters is the default number of masters of new directories. ScrubEvery is the time between two scrubs of a copy,
-	// where zero means never. Releases 0.1.0 and 0.2.0 send neither.
+	// where zero means never.
 	Masters    int      `json:"masters,omitempty"`
 	ScrubEvery *float64 `json:"scrub_every_seconds,omitempty"`
 }
@@ -169,7 +170,7 @@ type PoolSetReply struct {
 // PoolFilter selects one pool, or all of them when empty.
 type PoolFilter struct {
 	Pool string `json:"pool"`
-	// Removed makes [DirectoryList] return the removed replicas whose copies are kept. Release 0.3.0 refuses it.
+	// Removed makes [DirectoryList] return the removed replicas whose copies are kept.
 	Removed bool `json:"removed,omitempty"`
 }
 
@@ -219,7 +220,7 @@ type Directory struct {
 	RemovedHistories []string `json:"removed_histories,omitempty"`
 	// NoQuorum is as in [Site].
 	NoQuorum bool `json:"no_quorum,omitempty"`
-	// Diagnosis is that of Error. Releases up to 0.5.0 do not send it.
+	// Diagnosis is that of Error.
 	Diagnosis *hints.Diagnosis `json:"diagnosis,omitempty"`
 }
 
@@ -229,7 +230,7 @@ type Clone struct {
 	events.DirectoryName
 	Source events.DirectoryID `json:"source"`
 	At     ResolvedPoint      `json:"at"` // see [PastFind]
-	// Vault is set if At is a retained point. Releases up to 0.2.0 refuse it.
+	// Vault is set if At is a retained point.
 	Vault VaultID `json:"vault,omitzero"`
 }
 
@@ -240,7 +241,7 @@ type Removal struct {
 	Force bool `json:"force,omitempty"`
 	// AbandonUndelivered proceeds even if a soft master may have writes to deliver.
 	AbandonUndelivered bool `json:"abandon_undelivered,omitempty"`
-	// Ended makes [MirrorRemove] refuse a replica that has not ended. Releases up to 0.4.0 refuse it.
+	// Ended makes [MirrorRemove] refuse a replica that has not ended.
 	Ended bool `json:"ended,omitempty"`
 }
 
@@ -292,7 +293,7 @@ type Following struct {
 type Promote struct {
 	events.DirectoryName
 	Force bool `json:"force"`
-	// Replace makes a forced promotion record the primary that it replaces. Releases up to 0.3.0 reject the field.
+	// Replace makes a forced promotion record the primary that it replaces.
 	Replace bool `json:"replace,omitempty"`
 }
 
@@ -309,7 +310,7 @@ type PeerCopy struct {
 	Drill bool `json:"drill,omitempty"`
 	// Promoting is set while it is about to own the directory.
 	Promoting bool `json:"promoting"`
-	// Replaced is set if it is a replaced primary, which takes no writes. Releases up to 0.4.0 do not send it.
+	// Replaced is set if it is a replaced primary, which takes no writes.
 	Replaced bool `json:"replaced,omitempty"`
 	// Unserved is set if the site answers, but none of its nodes has the copy open.
 	Unserved bool `json:"unserved,omitempty"`
@@ -378,8 +379,7 @@ const FirstSyncsMax = 100_000
 type Placement struct {
 	Throttle float64        `json:"throttle_seconds"` // 0 is none
 	By       events.Balance `json:"by"`
-	// FirstSyncs is how many first syncs and resyncs may run in the site at a time. Release 0.1.0, which has no limit,
-	// sends 0.
+	// FirstSyncs is how many first syncs and resyncs may run in the site at a time.
 	FirstSyncs int `json:"first_syncs"`
 }
 
@@ -433,7 +433,7 @@ type AvailableDirectory struct {
 	Followed  bool   `json:"followed"`  // here
 	// Reason is why it is not followed.
 	Reason string `json:"reason,omitempty"`
-	// RemovedHere is set if this site leaves it out on purpose. Read it with [AvailableDirectory.IsRemovedHere].
+	// RemovedHere is set if this site leaves it out on purpose.
 	RemovedHere bool `json:"removed_here,omitempty"`
 	// Followers are the sites that follow it, according to the reachable sites.
 	Followers []string `json:"followers"`
@@ -442,14 +442,13 @@ type AvailableDirectory struct {
 	Error string `json:"error,omitempty"`
 }
 
-// SharedFilter is a [PoolFilter] with further fields. Older releases reject unknown fields, so only Pool is set for
-// them.
+// SharedFilter is a [PoolFilter] with further fields.
 type SharedFilter struct {
 	Pool string `json:"pool"`
 	// Followers requests the followers of each directory.
 	Followers bool `json:"followers,omitempty"`
 	// Removed asks instead which of the directories with these histories their primaries have removed. The reply has
-	// only Pool, Path, History and Ended. Releases up to 0.4.0 refuse it.
+	// only Pool, Path, History and Ended.
 	Removed []string `json:"removed,omitempty"`
 	// Revived makes Removed include the directories of which the site has a copy in use again.
 	Revived bool `json:"revived,omitempty"`
@@ -470,4 +469,12 @@ type SiteState interface {
 	PoolList() []Pool
 	PeerList(pool string) ([]Peer, error)
 	DirectoryList(pool string, now events.Instant) ([]Directory, error)
+}
+
+// ReasonRemovedHere begins the [AvailableDirectory.Reason] of a directory that this site leaves out on purpose.
+const ReasonRemovedHere = "it was removed here"
+
+// IsRemovedHere returns RemovedHere.
+func (d AvailableDirectory) IsRemovedHere() bool {
+	return d.RemovedHere || strings.HasPrefix(d.Reason, ReasonRemovedHere)
 }

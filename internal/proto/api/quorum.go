@@ -10,8 +10,7 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// StaleNote is in each refusal that a policy service without a quorum derives from its last state. Clients up to release
-// 0.5.0 look for it, so it must not change.
+// StaleNote is in each refusal that a policy service without a quorum derives from its last state.
 const StaleNote = "as far as this node knows: the site has no quorum"
 
 // IsStale reports whether a refusal comes from a policy service without a quorum.

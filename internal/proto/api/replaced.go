@@ -38,7 +38,7 @@ type Replacement struct {
 	// then nothing to fail back from.
 	Followed bool `json:"followed,omitempty"`
 	// Removed is set at a replaced primary if a site that answers has recorded the removal of the directory, and none is
-	// its primary. Releases up to 0.5.0 do not send it.
+	// its primary.
 	Removed *events.DirectoryEnd `json:"removed,omitempty"`
 	// MoreAt is set with Silent if another site answers, and its replica has changes that the replaced primary lacks.
 	MoreAt *PeerAddress `json:"more_at,omitempty"`

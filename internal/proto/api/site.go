@@ -18,9 +18,9 @@ var (
 type DamagedBlocks struct {
 	Node    string   `json:"node"`
 	Folders []string `json:"folders,omitempty"`
-	// Log describes this node's server, because only one node answers [LogInfo]. Release 0.2.0 sends none.
+	// Log describes this node's server, because only one node answers [LogInfo].
 	Log *LogInfoReply `json:"log,omitempty"`
-	// Links is set by the server of a cluster. Releases up to 0.3.0 send none.
+	// Links is set by the server of a cluster.
 	Links *Links `json:"links,omitempty"`
 }
 
@@ -42,17 +42,17 @@ type LogSyncRequest struct {
 }
 
 // LogInfoReply reports how the NATS store is synced ("files", "always" or "never"), and the server's current and
-// maximum connections. Release 0.1.0 sends zero for the connections.
+// maximum connections.
 type LogInfoReply struct {
 	Sync           string `json:"sync"`
 	Connections    int    `json:"connections,omitempty"`
 	ConnectionsMax int    `json:"connections_max,omitempty"`
-	// SiteKey is the public key with which the site connects to other sites. Release 0.1.0 sends none.
+	// SiteKey is the public key with which the site connects to other sites.
 	SiteKey string `json:"site_key,omitempty"`
-	// DiskBytes and DiskFree describe the disk of the NATS store. Release 0.1.0 sends zero.
+	// DiskBytes and DiskFree describe the disk of the NATS store.
 	DiskBytes uint64 `json:"disk_bytes,omitempty"`
 	DiskFree  uint64 `json:"disk_free,omitempty"`
-	// Limits are all resources that can run out there, including inodes and quotas. Releases 0.1.0 and 0.2.0 send none.
+	// Limits are all resources that can run out there, including inodes and quotas.
 	Limits []diskspace.Limit `json:"limits,omitempty"`
 	// FullDisk is set if this disk is completely full. Nothing can then start at the site.
 	FullDisk string `json:"full_disk,omitempty"`

@@ -14,23 +14,13 @@ import (
 // identity and address. The NATS servers admit the key once they have read the fact, which may be after the reply.
 func (c *Commands) accessInvite(ctx context.Context, r api.InviteRequest) (api.InviteReply, error) {
 	var reply api.InviteReply
-	if err := c.stateLog.CatchUp(ctx, c.timeouts.Quorum, events.StreamInstances); err != nil { // for the nodes' addresses and versions
+	if err := c.stateLog.CatchUp(ctx, c.timeouts.Quorum, events.StreamInstances); err != nil { // for the nodes' addresses
 		return reply, err
 	}
 	_, err := c.stateLog.Change(ctx, "invite a key", events.StreamPools, func(st *state.State) (events.Fact, error) {
 		f, err := st.Invited.Invite(r, statelog.Now())
 		if err != nil {
 			return nil, err
-		}
-		if c.node.Auth && c.node.FailureTimeout != 0 { // a cluster that requires keys
-			if err := st.CheckInvitationSupport(); err != nil {
-				return nil, err
-			}
-		}
-		if r.Role == grants.RoleDrill {
-			if err := st.CheckDrillSupport(); err != nil {
-				return nil, err
-			}
 		}
 		id := st.Identity(c.node.Site)
 		reply = api.InviteReply{AccessKey: grants.Describe(*f), Site: id.Name, UUID: id.UUID}

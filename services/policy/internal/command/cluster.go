@@ -181,19 +181,15 @@ func (c *Commands) nodeRetire(ctx context.Context, r api.Retirement) (api.Retiri
 	}
 
 	_, err := c.stateLog.Change(ctx, "retire node "+r.Node, events.StreamPools, func(st *state.State) (events.Fact, error) {
-		var refused error
 		switch {
 		case st.Retired[r.Node]:
 			return nil, nil
 		case !slices.Contains(st.ActiveNodes(), r.Node):
-			refused = st.UnknownNodeError(r.Node)
-		case r.Force:
-			refused = st.CheckSeatSupport()
-		default:
-			refused = cmp.Or(st.CheckSeatSupport(), st.CheckRetirable(r.Node, statelog.Now()))
-		}
-		if refused != nil {
-			return nil, refused
+			return nil, st.UnknownNodeError(r.Node)
+		case !r.Force:
+			if err := st.CheckRetirable(r.Node, statelog.Now()); err != nil {
+				return nil, err
+			}
 		}
 		return &events.NodeRetired{Node: r.Node, At: statelog.Now()}, nil
 	})

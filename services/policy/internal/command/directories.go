@@ -307,7 +307,7 @@ func (c *Commands) removeDirectory(ctx context.Context, name events.DirectoryNam
 			return nil, err
 		}
 		id = d.ID
-		return &events.DirectoryRemoved{Directory: d.ID, Pool: name.Pool, IfEmpty: ifEmpty, At: statelog.Now(), Ended: st.EndForRemoval(d)}, nil
+		return &events.DirectoryRemoved{Directory: d.ID, Pool: name.Pool, IfEmpty: ifEmpty, At: statelog.Now(), Ended: d.End()}, nil
 	})
 	if err != nil {
 		return err

@@ -21,23 +21,6 @@ func findEnded(st *state.State, name events.DirectoryName) (*state.Directory, er
 	return d, err
 }
 
-// findEndedToFree finds the replica that `mirror remove --ended` is to remove: one whose primary has removed the
-// directory. If a node's release is too old for that, the error also says how to remove the replica anyway.
-func findEndedToFree(st *state.State, name events.DirectoryName) (*state.Directory, error) {
-	d, err := findEndedIfSupported(st, name)
-	if fault.CodeOf(err) == fault.VersionMismatch {
-		err = fault.New(fault.VersionMismatch, "%w; or omit --ended, which also excludes the name from mirroring until `mirror add`", err)
-	}
-	return d, err
-}
-
-// findEndedIfSupported finds a replica whose primary has removed the directory. It fails if any node runs a release
-// that knows no such replicas.
-func findEndedIfSupported(st *state.State, name events.DirectoryName) (*state.Directory, error) {
-	d, err := findEnded(st, name)
-	return d, cmp.Or(err, st.CheckEndSupport())
-}
-
 // mirrorKeep records that the operator wants to keep a replica whose primary has removed the directory. The status then
 // no longer warns about that replica.
 func (c *Commands) mirrorKeep(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
@@ -47,7 +30,7 @@ func (c *Commands) mirrorKeep(ctx context.Context, r events.DirectoryName) (api.
 	}
 	var id events.DirectoryID
 	_, err = c.stateLog.Change(ctx, "keep "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
-		d, err := findEndedIfSupported(st, name)
+		d, err := findEnded(st, name)
 		if err != nil {
 			return nil, err
 		}

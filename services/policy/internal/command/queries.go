@@ -119,8 +119,8 @@ func (c *Commands) sharedResolve(ctx context.Context, r events.DirectoryName) (a
 // share, so that the peer need not request the IDs one by one. If r.Removed has history IDs, SharedList instead lists
 // those among them that their primaries have removed.
 //
-// The normal list omits drills (clones of replicas), so that even a peer of an older release that mirrors a whole tree
-// does not copy them. It also omits replicas whose primary has removed the directory.
+// The normal list omits drills (clones of replicas), so that a peer that mirrors a whole tree does not copy them. It
+// also omits replicas whose primary has removed the directory.
 func (c *Commands) SharedList(ctx context.Context, r api.SharedFilter) ([]api.SharedDirectory, error) {
 	if len(r.Removed) > api.RemovedMax {
 		return nil, fault.New(fault.Usage, "ask for at most %d removed directories at a time", api.RemovedMax)

@@ -34,7 +34,7 @@ func (c *Commands) removeReplica(ctx context.Context, r api.Removal, name events
 	ended := r.Ended || c.endedID(name) != ""
 	switch {
 	case r.Ended:
-		find = findEndedToFree
+		find = findEnded
 	case ended:
 		find = findEnded
 	case r.Force:

@@ -36,10 +36,8 @@ type contact struct {
 	site         string    // its name
 	failingSince time.Time // zero if the last attempt succeeded
 	tries        int       // consecutive failed attempts
-	// When the peer last denied a hello or a leave request; zero if it has not.
-	helloDenied, leaveDenied time.Time
-	unanswered               int // consecutive hellos without a responder
-	reverse                  api.ContactState
+	unanswered   int       // consecutive hellos without a responder
+	reverse      api.ContactState
 	// keyDisputed counts the consecutive replies by which the peer expected another key than the visit's.
 	keyDisputed int
 	// answering is set while this site answers the peer's hello with a hello of its own.
@@ -65,7 +63,7 @@ func (c *contact) recordAttempt(err error, at time.Time, to timeouts.Timeouts) t
 		c.failingSince = time.Time{}
 		c.tries = 0
 		switch {
-		case c.unanswered > 0: // its policy service is briefly down, or too old for hellos
+		case c.unanswered > 0: // its policy service is briefly down
 			return retryDelay(c.unanswered, to.Hello)
 		case c.keyDisputed > 0: // it expects this site's other login key, which its NATS server will admit in a moment
 			return retryDelay(c.keyDisputed, to.Hello)

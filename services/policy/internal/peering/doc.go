@@ -22,8 +22,8 @@
 // site stores it in the peer's record, and trusts it for that peer alone. A hello changes it only like an address: if
 // the peer has signed it, and answers under the new authority.
 //
-// A site logs in at each peer with a pairing key, while all nodes of both sites support that. A join exchanges these keys
-// (offer.go). An older pairing switches through hellos, and also switches back through them (keys.go).
+// A site logs in at each peer with a pairing key. A join exchanges these keys (offer.go). A stored pairing that has none
+// gets them through hellos (keys.go).
 //
 // A hello also carries the hash of the sender's pass, once all its nodes send one. The receiver records it, if its own
 // nodes are upgraded too, and confines the peer for good (docs/internals/adr/0072-passes.md).

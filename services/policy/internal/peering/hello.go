@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -31,7 +30,7 @@ type notPeerError struct{ error }
 // shared pools and key status, and also its address if the other site may follow this one. sendHello returns an error
 // unless the expected site replies. A site may react to a hello by sending its own. If answering is set, it does not.
 func (m *Monitor) sendHello(ctx context.Context, conn peerConn, answering bool) (reply api.HelloReply, err error) {
-	hello := api.Hello{From: m.node.Site.UUID, To: conn.relation.Site, Answering: answering}
+	hello := api.Hello{From: m.node.Site.UUID, To: conn.relation.Site, Answering: answering, Level: m.level()}
 	for _, pool := range conn.relation.Shared {
 		hello.Pools = append(hello.Pools, conn.relation.RemoteNames[pool])
 	}
@@ -54,6 +53,9 @@ func (m *Monitor) sendHello(ctx context.Context, conn peerConn, answering bool) 
 	}
 	return reply, err
 }
+
+// level returns the protocol level that this site announces to its peers.
+func (m *Monitor) level() events.Level { return statelog.Get(m.stateLog, (*state.State).Level) }
 
 // ownAddress returns the address at which other sites reach this one.
 func (m *Monitor) ownAddress() api.Address {
@@ -85,7 +87,7 @@ func (m *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api
 	if err := json.Unmarshal(signed.Body, &hello); err != nil {
 		return reply, fault.New(fault.Usage, "hello: %w", err)
 	}
-	reply = api.HelloReply{Site: m.node.Site.UUID, HasPairingKey: m.pairingKey(hello.From) != ""}
+	reply = api.HelloReply{Site: m.node.Site.UUID, Level: m.level(), HasPairingKey: m.dialer.PairingKey(hello.From) != ""}
 	if hello.To != reply.Site {
 		return reply, nil // the sender reached the wrong site, which the reply shows
 	}
@@ -99,12 +101,7 @@ func (m *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api
 		return reply, fault.New(fault.Denied, "this site is no peer of pool %.64q there", signed.Pool)
 	}
 
-	m.contacts.update(known, func(c *contact) {
-		// The sender supports hellos, so earlier denials no longer count.
-		c.helloDenied = time.Time{}
-		c.leaveDenied = time.Time{}
-		c.lastHello = statelog.Now()
-	})
+	m.contacts.update(known, func(c *contact) { c.lastHello = statelog.Now() })
 	reply.Address = m.ownAddress()
 	// authenticate checks no signature while NATS requires no keys. But the key that the hello offers is stored, and would
 	// give access once NATS does. So it is accepted only with a valid signature.

@@ -22,17 +22,8 @@ import (
 // West has a key that works after each step, and every hello repeats all of it, so a crash only delays the switch. East
 // takes a key only from a hello that west has signed for east. A peer that passes on a login challenge cannot sign one.
 //
-// East admits the site key again if a hello names no pairing key, if west's reply to east's own hello says that west has
-// none, or if a node of east could not admit it. West's next visit finds out which key works.
-
-// pairingKey returns the public key that this site uses only for logging in at one peer (its pairing key), given that
-// peer's UUID. It returns "" while a node of this site runs a release that could not use the key.
-func (m *Monitor) pairingKey(peer string) string {
-	if !statelog.Get(m.stateLog, (*state.State).SupportsPairingKeys) {
-		return ""
-	}
-	return m.dialer.PairingKey(peer)
-}
+// Only a pairing that release 0.3.0 or earlier has stored needs these steps, or a restore of one. A join sets all keys at
+// once. East does not return to the site key for a hello that names no pairing key.
 
 // describeKeys fills in the fields of a hello message that concern pairing keys, the login keys that are specific to
 // one pair of sites.
@@ -42,54 +33,42 @@ func (m *Monitor) pairingKey(peer string) string {
 // have switched to the pairing key.
 func (m *Monitor) describeKeys(hello *api.Hello, conn peerConn) {
 	records := m.recordsOf(conn.relation.Peer)
-	hello.PairingKey = m.pairingKey(conn.relation.Site)
+	hello.PairingKey = m.dialer.PairingKey(conn.relation.Site)
 	hello.AdmitsPairingKey = conn.relation.Peer.PairingKey != ""
 	allRecordsSwitched := !slices.ContainsFunc(records, func(f events.PeerAdded) bool { return !f.DialsWithPairingKey })
 	hello.DialsWithPairingKey = conn.relation.Peer.DialsWithPairingKey && allRecordsSwitched
-	if statelog.Get(m.stateLog, (*state.State).SupportsPasses) {
+	if hello.Level >= events.LevelPasses {
 		hello.PassHash = peers.HashPass(m.dialer.Pass(conn.relation.Peer))
 	}
 }
 
 // admitOffered stores the pairing key (the login key specific to this pair of sites) that a peer has named in a hello
-// message, so that this site admits the key. The caller must have verified the hello's signature. If the hello has no
-// valid key, or this site cannot use pairing keys, the stored key is cleared, and the peer's general site key is
-// admitted again. It stores the hash of the peer's pass likewise.
+// message, so that this site admits the key, and the hash of the peer's pass. The caller must have verified the hello's
+// signature.
 func (m *Monitor) admitOffered(ctx context.Context, peer events.PeerAdded, hello api.Hello) {
-	key := hello.PairingKey
-	if !keys.IsPublic(key) || m.pairingKey(peer.Peer) == "" {
-		key = ""
-	}
 	passHash := hello.PassHash
-	if !m.node.Auth || len(passHash) != 2*sha256.Size || !statelog.Get(m.stateLog, (*state.State).SupportsPasses) {
+	if !m.node.Auth || len(passHash) != 2*sha256.Size || m.level() < events.LevelPasses {
 		passHash = ""
 	}
 	m.changeKeys(ctx, peer, func(k events.PairingKeys) events.PairingKeys {
 		k.PassHash = passHash
 		k.Confined = k.Confined || passHash != ""
-		return admitting(k, key, hello.DialsWithPairingKey)
+		if keys.IsPublic(hello.PairingKey) {
+			// Hellos of the peer's nodes can overtake each other, and an outdated one must not admit the site key again.
+			alreadyRefused := k.PairingKeyOnly && k.PairingKey == hello.PairingKey
+			k.PairingKeyOnly = alreadyRefused || hello.DialsWithPairingKey
+			k.PairingKey = hello.PairingKey
+		}
+		return k
 	})
-}
-
-// admitting returns k with key as the peer's pairing key, its login key for this site only. An empty key means that the
-// peer has none. used says that the peer already logs in with key, so its general site key is refused from then on
-// (PairingKeyOnly).
-//
-// That refusal stays for as long as the pairing key is the same, even if used is false later. Messages from the peer's
-// nodes can overtake each other, and an outdated message must not admit the site key again.
-func admitting(k events.PairingKeys, key string, used bool) events.PairingKeys {
-	alreadyRefused := k.PairingKeyOnly && k.PairingKey == key
-	k.PairingKeyOnly = key != "" && (used || alreadyRefused)
-	k.PairingKey = key
-	return k
 }
 
 // applyKeys handles what a peer's reply to a hello message says about pairing keys, the login keys that are specific to
 // one pair of sites. A reply is not signed, so no key is ever taken from it.
 //
 // The reply says whether the peer admits this site's pairing key. But only a login proves that, because the peer's NATS
-// server may lag, or may check keys with another release. So if the reply contradicts the key that has just worked,
-// applyKeys only counts that in keyDisputed, which makes the next hello come sooner.
+// server may lag. So if the reply contradicts the key that has just worked, applyKeys only counts that in keyDisputed,
+// which makes the next hello come sooner.
 func (m *Monitor) applyKeys(ctx context.Context, conn peerConn, reply api.HelloReply) {
 	peer := conn.relation.Peer
 	m.contacts.update(peer, func(c *contact) {
@@ -101,11 +80,6 @@ func (m *Monitor) applyKeys(ctx context.Context, conn peerConn, reply api.HelloR
 	})
 	if !peer.Auth { // there is no login
 		m.recordLogin(ctx, peer, reply.AdmitsPairingKey)
-	}
-	// Admit the peer's general site key again if it has no pairing key. A peer that went back to a release up to 0.3.0
-	// could otherwise not log in here to ask for that.
-	if !reply.HasPairingKey {
-		m.changeKeys(ctx, peer, func(k events.PairingKeys) events.PairingKeys { return admitting(k, "", false) })
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"slices"
-	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -16,17 +15,15 @@ import (
 )
 
 // sendLeaves tells the connected site of each pool in which it is no longer a peer, and records each delivery. A failed
-// request is repeated on a later connection. If the site's NATS server denies such a request, none is sent for
-// leaveBackoffMax.
+// request is repeated on a later connection.
 func (m *Monitor) sendLeaves(ctx context.Context, conn peerConn) {
-	if ctx.Err() != nil || time.Since(m.contacts.get(conn.relation.Peer).leaveDenied) < leaveBackoffMax {
+	if ctx.Err() != nil {
 		return
 	}
 	for _, f := range conn.relation.Former {
 		if err := m.sendLeave(ctx, conn, f); err != nil {
 			m.log.Debug("former peer not notified", "pool", f.Pool, "site", f.Site, "error", err)
-			if peers.Denied(ctx) {
-				m.contacts.update(conn.relation.Peer, func(c *contact) { c.leaveDenied = time.Now() })
+			if peers.Denied(ctx) { // the connection is unusable
 				return
 			}
 			continue
@@ -162,8 +159,8 @@ func (m *Monitor) isStillPeer(ctx context.Context, l api.Leave) (stays bool) {
 }
 
 // endingMatches reports whether e, a site's notice that it has ended a peering, refers to the peering known. Both name
-// the token with which the peering began, so an old notice cannot end a newer peering. Release 0.1.0 does not store the
-// token of an import, so an empty token matches any token.
+// the token with which the peering began, so an old notice cannot end a newer peering. The record of an import that
+// release 0.1.0 has stored lacks the token, so an empty token matches any token.
 func endingMatches(e api.Ending, known events.PeerAdded) bool {
 	return e.Token == known.Token || e.Token == "" || known.Token == ""
 }

@@ -133,16 +133,13 @@ func (m *Monitor) awaitChange(ctx context.Context, was state.Relation, timeout t
 // visit connects to another site, sends a hello (the periodic message that announces this site's address and keys), and
 // tells the site of any peerings that this site has ended. It returns an error if the site is unreachable.
 //
-// A hello is addressed to one shared pool. If the site denies it, visit tries the other shared pools. If all are
-// denied, no hello is sent for helloDeniedBackoff. answering is set if the visit answers that site's hello, so that the
-// site does not send another hello back.
+// A hello is addressed to one shared pool. If the site denies it, visit tries the other shared pools. answering is set
+// if the visit answers that site's hello, so that the site does not send another hello back.
 func (m *Monitor) visit(ctx context.Context, r state.Relation, answering bool) error {
-	known := m.contacts.get(r.Peer)
-	sendsHello := time.Since(known.helloDenied) >= helloDeniedBackoff
 	// Log in with the pairing key (the key for this peer only) if that is the recorded choice. Also try it if the peer's
 	// replies contradict the key in use (keyDisputed).
 	recorded := r.Peer.DialsWithPairingKey
-	r.Peer.DialsWithPairingKey = recorded || known.keyDisputed > 0
+	r.Peer.DialsWithPairingKey = recorded || m.contacts.get(r.Peer).keyDisputed > 0
 
 	helloAndLeaves := func(ctx context.Context, conn peerConn) error {
 		// Record which key worked, unless it is the general site key and that was the recorded choice. Another node may have
@@ -156,14 +153,11 @@ func (m *Monitor) visit(ctx context.Context, r state.Relation, answering bool) e
 		m.sendLeaves(ctx, conn)
 		return nil
 	}
-	if sendsHello && len(r.Shared) > 0 {
-		for _, pool := range r.Shared {
-			r.HelloPool = pool
-			if err := m.withConn(ctx, r, helloAndLeaves); !errors.Is(err, errHelloDenied) {
-				return err
-			}
+	for _, pool := range r.Shared {
+		r.HelloPool = pool
+		if err := m.withConn(ctx, r, helloAndLeaves); !errors.Is(err, errHelloDenied) {
+			return err
 		}
-		m.contacts.update(r.Peer, func(c *contact) { c.helloDenied = time.Now() })
 	}
 
 	// No hello is possible, so only connect and send the leave requests.
@@ -173,8 +167,8 @@ func (m *Monitor) visit(ctx context.Context, r state.Relation, answering bool) e
 	})
 }
 
-// errHelloDenied means that a site's NATS server denies a hello for a pool: the site runs release 0.1.0, or no longer
-// shares that pool. The connection is unusable afterwards.
+// errHelloDenied means that a site's NATS server denies a hello for a pool, which the site no longer shares. The
+// connection is unusable afterwards.
 var errHelloDenied = errors.New("it denies a hello for this pool")
 
 // exchangeHello sends a hello (the periodic contact message) to a peer, and applies the reply: whether the peer reaches
@@ -182,7 +176,7 @@ var errHelloDenied = errors.New("it denies a hello for this pool")
 // one from the peer, and the address is ignored.
 //
 // It returns nil whenever the peer's site was reached. That includes a site that does not recognise this one as a peer,
-// and a site where nothing answers hellos, as in release 0.1.0.
+// and a site whose policy service is down.
 func (m *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bool) error {
 	reply, err := m.sendHello(ctx, conn, answering)
 	update := func(f func(*contact)) { m.contacts.update(conn.relation.Peer, f) }
@@ -216,7 +210,7 @@ func (m *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bo
 
 // withConn connects to a peer for the duration of f. This site has two login keys: its general site key, and a pairing
 // key for this peer. If the peer refuses the recorded key, withConn tries the other key, because either site may have
-// been restored or rolled back. In the connection that f gets, relation.Peer.DialsWithPairingKey says which key worked.
+// been restored. In the connection that f gets, relation.Peer.DialsWithPairingKey says which key worked.
 func (m *Monitor) withConn(ctx context.Context, r state.Relation, f func(context.Context, peerConn) error) error {
 	ctx, cancel := context.WithTimeout(ctx, m.timeouts.Visit)
 	defer cancel()

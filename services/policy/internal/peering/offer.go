@@ -35,8 +35,7 @@ func (c *Pairing) offerKey(key, to, token string, own api.Endpoint) (*api.Signed
 }
 
 // withOffer completes and returns the record of a new peer. signed is the peer's offer of a pairing key (a login key
-// for this pair of sites only), or nil. If the offer is valid and all nodes here support such keys, the peering uses
-// pairing keys from its start.
+// for this pair of sites only), or nil. If the offer is valid, the peering uses pairing keys from its start.
 //
 // It fails if the offer is invalid. It also fails if this site knows a site of the same UUID, and nothing proves that
 // the new peer is that site.
@@ -60,7 +59,7 @@ func (c *Pairing) withOffer(st *state.State, peer events.PeerAdded, signed *api.
 		if isImpostor(known) {
 			return nil, fault.New(fault.Denied,
 				"the pool %q has a peer with the UUID of site %s, and nothing proves that they are the same: "+
-					"if that site has a new key or an earlier version, first remove the peer at both sites", known.Pool, peer.Site)
+					"if that site has a new key, first remove the peer at both sites", known.Pool, peer.Site)
 		}
 		peer.Bandwidth = known.Bandwidth // the cap belongs to the link, which all pools share
 		peer.PassHash = cmp.Or(peer.PassHash, known.PassHash)
@@ -75,7 +74,7 @@ func (c *Pairing) withOffer(st *state.State, peer events.PeerAdded, signed *api.
 				hints.Words("mirror", "peer", "remove", former.Pool, former.Peer, "--forget"), c.node.Site.Name)
 		}
 	}
-	if signed != nil && st.SupportsPairingKeys() {
+	if signed != nil {
 		peer.PairingKey = offer.PairingKey
 		peer.PairingKeyOnly = true
 		peer.DialsWithPairingKey = true

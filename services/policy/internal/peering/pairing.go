@@ -471,15 +471,9 @@ func (c *Pairing) joinRequest(r api.PeerImportRequest, token bootstrap) (join ap
 		own = c.stateLog.Endpoint(c.node)
 		join.URL = own.URL
 		join.Auth = own.Auth
-		// Authority is a site's certificate authority. If the token has none, its site may run an old release that refuses
-		// the field, so it is left out. A newer release then learns this site's authority from the first hello request.
-		if token.Authority != "" {
-			join.Authority = own.Authority
-		}
+		join.Authority = own.Authority
 	}
-	if statelog.Get(c.stateLog, (*state.State).SupportsPairingKeys) {
-		join.Offer, err = c.offer(token.UUID, token.Token, own)
-	}
+	join.Offer, err = c.offer(token.UUID, token.Token, own)
 	return join, err
 }
 
@@ -504,7 +498,6 @@ func (c *Pairing) checkImport(st *state.State, r api.PeerImportRequest) (bootstr
 	}
 
 	poolThere := cmp.Or(r.RemotePool, r.Pool)
-	inCluster := c.node.FailureTimeout != 0
 	switch {
 	case token.Pool != poolThere:
 		return token, fault.New(fault.Usage, "the token is for the pool %q, not for %q; add --remote-pool with that name if the pool here is to follow it",
@@ -516,9 +509,6 @@ func (c *Pairing) checkImport(st *state.State, r api.PeerImportRequest) (bootstr
 			token.Expires.Time().Format(time.RFC3339), token.Site)
 	case token.UUID == c.node.Site.UUID:
 		return token, st.CheckLocalCopy(r.Pool, token.Pool)
-	case token.Authority != "" && inCluster && st.OlderNode() != "":
-		return token, fault.New(fault.NotReady, "node %s runs a version that would not trust the token's authority: upgrade all nodes first, "+
-			"or create the token with --ca-out, and give that file to every node as --nats-ca", st.OlderNode())
 	}
 	return token, c.checkNewPeer(st, r.Pool, p, token, token.Site)
 }
@@ -576,7 +566,7 @@ func (c *Pairing) join(ctx context.Context, token bootstrap, r api.JoinRequest) 
 		self := statelog.Get(c.stateLog, func(st *state.State) state.SiteIdentity { return st.Identity(c.node.Site) })
 		r.Site = self.Name
 		r.Number = self.Number
-		reply, err := requestJoin(ctx, nc, r)
+		reply, err := api.PeerJoin.Call(ctx, api.ToSite(nc), r)
 		if err != nil {
 			return reply, fault.New(fault.CodeOf(err), "import token: join site %s at %s: %w", token.Site, redact.URL(token.URL), err)
 		}

@@ -44,7 +44,7 @@ type bootstrap struct {
 	// Seed is the seed of the key with which the bearer connects, if the site's NATS requires authentication. It is
 	// separate from Secret, because Secret is sent over the wire.
 	Seed secret `json:"seed,omitempty"`
-	// Authority is that of [api.Endpoint]. Releases 0.1.0 and 0.2.0 refuse a token that has one.
+	// Authority is that of [api.Endpoint].
 	Authority string `json:"authority,omitempty"`
 }
 

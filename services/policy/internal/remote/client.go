@@ -285,16 +285,12 @@ func (c *Client) listPeer(ctx context.Context, peer events.PeerAdded, pool strin
 }
 
 // listShared requests the directories of a pool from the peer that nc is connected to. If followers is set, it also
-// asks which sites follow each directory. Release 0.1.0 rejects that, so the request is then repeated without it.
+// asks which sites follow each directory.
 func (c *Client) listShared(ctx context.Context, nc *nats.Conn, pool string, followers bool) ([]api.SharedDirectory, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.List)
 	defer cancel()
 	filter := api.SharedFilter{Pool: pool, Followers: followers}
 	directories, err := api.SharedList.At(pool).Call(ctx, api.ToSite(nc), filter)
-	if followers && fault.CodeOf(err) == fault.Usage {
-		filter.Followers = false
-		directories, err = api.SharedList.At(pool).Call(ctx, api.ToSite(nc), filter)
-	}
 	// The list may be too large for one message, so ask for a reply in parts. That is only the fallback, because it
 	// requires the permission to follow a directory at the peer.
 	if fault.CodeOf(err) == fault.Internal {

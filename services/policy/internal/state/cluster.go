@@ -137,35 +137,16 @@ func (s *State) nodeAlive(node string) bool {
 
 // acceptsCopies reports whether a copy can be mapped to a node now.
 func (s *State) acceptsCopies(node string) bool {
-	return s.serviceAlive(node, events.ServiceReplayer) && s.Traits[Key{node, events.ServiceReplayer}].Seats && !s.Retired[node]
+	return s.serviceAlive(node, events.ServiceReplayer) && !s.Retired[node]
 }
 
-// nodeLacking returns the first node, by name, with a running service whose release lacks some feature, or "". has
-// reports whether a service's traits include the feature.
-func (s *State) nodeLacking(has func(events.Traits) bool) (node string) {
+// Level returns the site's protocol level: the lowest of this process and of all live instances.
+func (s *State) Level() events.Level {
+	level := events.LevelNewest
 	for k := range s.Instances {
-		if !has(s.Traits[k]) && (node == "" || k.Node < node) {
-			node = k.Node
-		}
+		level = min(level, s.Traits[k].Level)
 	}
-	return node
-}
-
-// downNodeLacking returns the first node, by name, that is down and last ran a release without some feature, or "". has
-// reports whether a service's traits include the feature. A node is down only if none of its services runs. Retired
-// nodes are ignored, because they will not return.
-func (s *State) downNodeLacking(has func(events.Traits) bool) (node string) {
-	live := map[string]bool{}
-	for k := range s.Instances {
-		live[k.Node] = true
-	}
-	for k, t := range s.Traits {
-		mayReturn := !live[k.Node] && !s.Retired[k.Node]
-		if !has(t) && mayReturn && (node == "" || k.Node < node) {
-			node = k.Node
-		}
-	}
-	return node
+	return level
 }
 
 // zone returns the zone that a node's replayer has last reported or, if it never ran one, its journal service.
@@ -225,11 +206,7 @@ func (s *State) CheckCluster(c Cluster) error {
 	case max(c.Masters, c.Slaves, c.nodes()) > len(nodes): // also check each count, because the sum can overflow
 		return tooFewNodesError(c, nodes)
 	}
-	// An older policy would unmap the soft master again, and an older replayer would refuse it.
-	if node := s.nodeLacking(func(t events.Traits) bool { return t.Soft }); node != "" && c.SoftMaster != "" {
-		return fault.New(fault.NotReady, "node %s runs a version that knows no soft master: upgrade all nodes first", node)
-	}
-	return s.CheckSeatSupport()
+	return nil
 }
 
 func tooFewNodesError(c Cluster, nodes []string) error {
@@ -255,28 +232,6 @@ func (c Cluster) String() string {
 // UnknownNodeError returns the error for a node that is not active at the site.
 func (s *State) UnknownNodeError(node string) error {
 	return fault.New(fault.NotFound, "the site has no node %q: it has %s", node, cmp.Or(strings.Join(s.ActiveNodes(), ", "), "none"))
-}
-
-// CheckSeatSupport returns an error if a live node is too old to host copies.
-func (s *State) CheckSeatSupport() error {
-	if node := s.nodeLacking(func(t events.Traits) bool { return t.Seats }); node != "" {
-		return fault.New(fault.NotReady, "node %s runs a version that cannot keep copies: upgrade all nodes first", node)
-	}
-	return nil
-}
-
-// OlderNode returns a live node of a cluster that runs release 0.2.0, which reports no failure timeout, or "".
-func (s *State) OlderNode() string {
-	return s.nodeLacking(func(t events.Traits) bool { return t.FailureTimeout != 0 })
-}
-
-// CheckInvitationSupport returns an error if a live node of a cluster runs a release that knows no invitations. Such a
-// node skips the facts that record invited keys, and so would refuse those keys.
-func (s *State) CheckInvitationSupport() error {
-	if node := s.OlderNode(); node != "" {
-		return fault.New(fault.NotReady, "node %s runs a version that would refuse an invited key: upgrade all nodes first", node)
-	}
-	return nil
 }
 
 // clusterOf returns the cluster view of any directory, even one without a configured cluster.

@@ -304,13 +304,6 @@ func TestWhatCannotBeSet(t *testing.T) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
-	s.fold(up("old", "1")...)
-	if err := s.state.CheckCluster(Cluster{Masters: 3}); err == nil || !strings.Contains(err.Error(), "node old runs a version") {
-		t.Errorf("with an old node: %v", err)
-	}
-	if err := s.state.CheckCluster(Cluster{Masters: 1, SoftMaster: "z"}); err == nil || !strings.Contains(err.Error(), "knows no soft master") {
-		t.Errorf("a soft master with an old node: %v", err)
-	}
 }
 
 // Reports have a reader of their own, so an acknowledgement may be folded before the report that preceded it.

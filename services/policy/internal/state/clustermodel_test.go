@@ -16,7 +16,7 @@ import (
 
 // traitsOf puts a and b into one zone, c and d into another, and every other node into its own.
 func traitsOf(node string) events.Traits {
-	return events.Traits{Seats: true, Soft: true, Zone: map[string]string{"a": "left", "b": "left", "c": "right", "d": "right"}[node]}
+	return events.Traits{Zone: map[string]string{"a": "left", "b": "left", "c": "right", "d": "right"}[node]}
 }
 
 func clusterNodes() []string { return []string{"a", "b", "c", "d", "e"} }

@@ -289,9 +289,8 @@ const primaryNodeGrace = 30 * time.Second
 func (v *view) primaryGraceEnd() events.Instant {
 	node := v.owner.key()
 	silent, known := v.s.Silent[node]
-	// A node reports a failure timeout only if it is in a cluster, and runs a version that can resume sessions.
-	resumes := v.s.Traits[node].FailureTimeout != 0
-	if !known || !resumes || v.cluster.placesOwner() {
+	inCluster := v.s.Traits[node].FailureTimeout != 0
+	if !known || !inCluster || v.cluster.placesOwner() {
 		return 0
 	}
 	staysPrimary := v.d.Intent.Role == events.Master && v.a.Owned

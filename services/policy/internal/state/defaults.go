@@ -47,11 +47,8 @@ func (s *State) CheckPoolSettings(r api.PoolSettings) error {
 // PoolWarnings lists the effects of a change of a pool's settings that may surprise an operator. replicas is the number
 // of NATS servers that store the site's streams.
 func (s *State) PoolWarnings(r api.PoolSettings, replicas int) (all []string) {
-	if node := s.OlderNode(); node != "" && replicas > 1 {
-		all = append(all, "node "+node+" runs a version that ignores the settings of pools: upgrade it")
-	}
 	if r.Masters == nil {
-		return all
+		return nil
 	}
 
 	nodes := len(s.copyNodes())
@@ -118,9 +115,9 @@ func (s *State) Requested(d *Directory, r api.ClusterSettings) Cluster {
 }
 
 // fit returns c, a configuration of the copies of d, with its default number of masters adjusted to the site's nodes.
-// The number is not adjusted if an operator chose it, or while a live node runs a release that cannot host standbys.
+// The number is not adjusted if an operator chose it.
 func (s *State) fit(d *Directory, c Cluster) Cluster {
-	if c.DefaultMasters == 0 || s.CheckSeatSupport() != nil {
+	if c.DefaultMasters == 0 {
 		return c.OrSingle()
 	}
 	return c.fitDefault(len(s.withSeatsOf(d, s.copyNodes())))

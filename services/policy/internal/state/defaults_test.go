@@ -154,25 +154,13 @@ func TestTheDefaultOutlastsALostListOfNodes(t *testing.T) {
 	}
 }
 
-func TestTheDefaultWaitsForAnOldNode(t *testing.T) {
-	s := newCalm(t, 0, Cluster{}, "x", "y", "z")
-	s.fold(up("z0", "1")...)
-	s.fold(&events.DirectoryCreated{Directory: "d", Pool: "p", Path: "/d", DefaultMasters: 3})
-	s.settle()
-	s.demand("*x:master:sound ")
-	s.start("z0")
-	if rules := s.settle(); rules["make a master"] != 2 {
-		t.Errorf("after its upgrade: %v", rules)
-	}
-}
-
 func TestOnlyAClusterNamesSingleMasters(t *testing.T) {
 	s := withDefault(t, "x", "y", "z")
 	s.fold(&events.DirectoryCreated{Directory: "e", Pool: "p", Path: "/e"})
 	if named := s.state.Summary(s.now).SingleMasters; named != nil {
 		t.Errorf("with one NATS server: %q", named)
 	}
-	s.state.Traits[Key{"y", events.ServiceJournal}] = events.Traits{Seats: true, FailureTimeout: events.FailureTimeout(time.Minute)}
+	s.state.Traits[Key{"y", events.ServiceJournal}] = events.Traits{FailureTimeout: events.FailureTimeout(time.Minute)}
 	if named := s.state.Summary(s.now).SingleMasters; !slices.Equal(named, []string{"p/e"}) || !s.state.DescribeCluster("e", s.now).SingleMaster {
 		t.Errorf("in a cluster: %q", named)
 	}

@@ -15,7 +15,7 @@ import (
 // SiteInfo describes the site and its instances as recorded in the log.
 func (s *State) SiteInfo() api.Site {
 	return api.Site{
-		Name: s.Site.Name, UUID: s.Site.UUID, Number: s.Site.Number,
+		Name: s.Site.Name, UUID: s.Site.UUID, Number: s.Site.Number, Level: s.Level(),
 		Instances: instanceList(s.Instances), Excluded: s.Exclusions(),
 		Silent: slices.DeleteFunc(instanceList(s.Silent), func(i api.Instance) bool { return s.Retired[i.Node] }),
 	}

@@ -11,9 +11,8 @@
 // delays no other. Two things couple the seats. A node has one folder for a directory, so it hosts one seat at a time.
 // Standbys read the site's journal, so they release their seats before the journal is removed.
 //
-// Only a directory with a ClusterConfigured gets standbys. That command is refused while a node of an older version is
-// alive, because that node would mistake a standby's request for the owner's. An instance is one service of one node,
-// and an incarnation is one run of an instance, from joining until it is gone.
+// Only a directory with a ClusterConfigured gets standbys. An instance is one service of one node, and an incarnation is
+// one run of an instance, from joining until it is gone.
 //
 // # The state of a directory
 //
@@ -173,12 +172,12 @@
 // seat, as a master.
 //
 // The fact that adds a directory has the mirror defaults of its trees, so no crash can part the two, and no later default
-// reaches it. The decision "apply the default" publishes them as a DirectoryConfigured, which hosts of every release read.
+// reaches it. The decision "apply the default" publishes them as a DirectoryConfigured, which the hosts read.
 //
 // A directory gets its pool's default number of masters with the fact that adds it, and keeps that default until an
 // operator chooses a number. Meanwhile the decision "apply the default" publishes a ClusterConfigured whenever the
 // nodes of the site, less those that slaves and soft copies need, allow another number. Nodes that are down count, so a
-// failure never shrinks the number. Everything else, and so a policy of release 0.2.0, acts only on that fact.
+// failure never shrinks the number. Everything else acts only on that fact.
 //
 // A retired node gets no new seats. A directory with a single copy there first gets a standby at another node, which
 // then takes over.

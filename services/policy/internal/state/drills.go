@@ -19,7 +19,7 @@ func (d *Directory) IsPlanClone() bool { return d.ClonedFrom.DrillPlan() != "" }
 
 // isListed reports whether a directory appears in lists and counts. Two kinds do not: a removed replica whose copy is
 // kept, and a clone that was made for the drill of a recovery plan. Commands on whole pools or trees, peers and the
-// status find directories through those lists, so even a command of an earlier release leaves such clones alone.
+// status find directories through those lists, and so leave such clones alone.
 func (d *Directory) isListed() bool { return !d.IsKept() && !d.IsPlanClone() }
 
 func (s *State) evolveDrills(fact events.Fact) {
@@ -94,16 +94,8 @@ func giveUp(r events.DrillRecorded, now events.Instant) events.DrillRecorded {
 	return r
 }
 
-// CheckDrillSupport returns an error while a node runs a release that knows no plans.
-func (s *State) CheckDrillSupport() error {
-	if node := s.nodeLacking(func(t events.Traits) bool { return t.Drills }); node != "" {
-		return fault.New(fault.VersionMismatch, "node %s, or the notifier, runs a release that knows no drills of plans: upgrade all of this site's nodes first", node)
-	}
-	return nil
-}
-
 // checkPlan returns an error if the site cannot store drill results or clones for a recovery plan: the plan's name is
-// invalid, the site knows too many plans, or a node runs a release without drills.
+// invalid, or the site knows too many plans.
 func (s *State) checkPlan(plan string) error {
 	if err := events.CheckName(plan); err != nil {
 		return fault.New(fault.Usage, "plan: %w", err)
@@ -112,7 +104,7 @@ func (s *State) checkPlan(plan string) error {
 	if _, known := plans[plan]; !known && len(plans) >= api.DrillPlansMax {
 		return fault.New(fault.Busy, "the site knows the drills of %d plans, which is the limit: see `%s`, and forget a retired one", len(plans), hints.Command("drill", "list"))
 	}
-	return s.CheckDrillSupport()
+	return nil
 }
 
 // BeginDrill returns the fact that records the start of a recovery plan's drill, with the drill's deadline. If the

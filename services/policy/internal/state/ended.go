@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"tidemark/events"
-	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 )
 
@@ -193,8 +192,8 @@ func (s *State) RemovedAmong(f api.SharedFilter) []api.SharedDirectory {
 }
 
 // withoutRemoved returns o, the peers' directories of one name, without the replicas of directories that their
-// primaries are known to have removed. A peer still lists such a replica if it has not heard of the removal yet, or
-// runs an earlier release. If the name had such a removal, replicas of unknown history are left out too.
+// primaries are known to have removed. A peer still lists such a replica if it has not heard of the removal yet. If the
+// name had such a removal, replicas of unknown history are left out too.
 func (s *State) withoutRemoved(o Offer) Offer {
 	if removed := s.RemovedHistories(o.Name); len(removed) > 0 {
 		o.Copies = slices.DeleteFunc(slices.Clone(o.Copies), func(c OfferedCopy) bool {
@@ -202,29 +201,6 @@ func (s *State) withoutRemoved(o Offer) Offer {
 		})
 	}
 	return o
-}
-
-// CheckEndSupport returns an error while a node runs a release that knows no ended replicas.
-func (s *State) CheckEndSupport() error {
-	ends := func(t events.Traits) bool { return t.Ends }
-	if node := s.nodeLacking(ends); node != "" {
-		return fault.New(fault.VersionMismatch, "node %s, or the notifier, runs a release that cannot keep, free or rename an ended replica: upgrade all of this site's nodes first", node)
-	}
-	if node := s.downNodeLacking(ends); node != "" {
-		return fault.New(fault.VersionMismatch, "node %s is down, and last ran a release that cannot keep, free or rename an ended replica: upgrade and start it, or remove it from the cluster", node)
-	}
-	return nil
-}
-
-// EndForRemoval returns the value for the field Ended of the fact that removes d: the record of the primary's earlier
-// removal of the directory, or nil. With that field set, the name is not excluded from a tree that the site follows as
-// a whole. A node of an earlier release ignores the field and always excludes the name. While the site has such a node,
-// the result is nil, so that all nodes do the same.
-func (s *State) EndForRemoval(d *Directory) *events.DirectoryEnd {
-	if s.CheckEndSupport() != nil {
-		return nil
-	}
-	return d.End()
 }
 
 // whyNameIsBlocked explains why d prevents a peer's new directory of the same name from being mirrored, or returns "".
@@ -250,9 +226,6 @@ func (s *State) whyNameIsBlocked(d *Directory) string {
 func (s *State) Rename(d *Directory, now events.Instant) (events.Fact, error) {
 	to, err := CheckName(events.DirectoryName{Pool: d.Name.Pool, Path: events.EndedPath(d.Name.Path, d.ID)})
 	if err != nil {
-		return nil, err
-	}
-	if err := s.CheckEndSupport(); err != nil {
 		return nil, err
 	}
 	if err := s.CheckNameFree(to); err != nil {

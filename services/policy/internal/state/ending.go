@@ -181,9 +181,6 @@ func (s *State) mayFree(d *Directory, now events.Instant) bool {
 	if d.HasEnded() && d.Settings.Retain < 0 { // an operator has turned retention off, and may run further commands on it
 		return false
 	}
-	if s.CheckEndSupport() != nil { // an earlier release would also exclude the name from future mirroring
-		return false
-	}
 	if d.Settings.Ended.Kept || d.Settings.Retain > 0 || len(d.SoftMasters) > 0 {
 		return false
 	}

@@ -15,8 +15,6 @@ func TestDecideEnd(t *testing.T) {
 	end := &events.DirectoryEnd{Site: "east"}
 	ended := &events.DirectoryConfigured{Directory: "d", Ended: end}
 	kept := &events.DirectoryConfigured{Directory: "d", Ended: &events.DirectoryEnd{Site: "east", Kept: true}}
-	old, down := &events.InstanceAdded{Node: "old", Service: events.ServiceReplayer}, &events.InstanceRemoved{Node: "old", Service: events.ServiceReplayer}
-	empty := func(o *Orphan) { o.Host.Empty = true }
 	claims := func(after events.Tag, reason events.TagReason) func(*Orphan) { // the copy ends in tag 2
 		return func(o *Orphan) {
 			o.Offer.Copies, o.Host.Contents, o.Host.Position.Position = primary("h"), &api.Contents{}, events.At(2, 1)
@@ -60,15 +58,7 @@ func TestDecideEnd(t *testing.T) {
 		{"a replaced primary returns, and kept", []events.Fact{kept}, claims(1, events.TagOpened), "directory_renamed"},
 		{"an older copy is promoted", []events.Fact{ended}, claims(1, events.TagForced), ""},
 		{"its primary is restored from a backup", []events.Fact{ended}, claims(2, events.TagOpened), ""},
-		{"empty, and an older node", []events.Fact{old}, empty, "directory_configured"},
-		{"empty, and an older node is down", []events.Fact{old, down}, empty, "directory_configured"},
-		{"empty, and an older node is retired", []events.Fact{old, down, &events.NodeRetired{Node: "old"}}, empty, "directory_removed"},
 		{"successor", []events.Fact{ended}, func(o *Orphan) { o.Offer.Copies = primary("new") }, "directory_renamed"},
-		{
-			"successor, and an older node",
-			[]events.Fact{ended, &events.InstanceAdded{Node: "old", Service: events.ServiceReplayer}},
-			func(o *Orphan) { o.Offer.Copies = primary("new") }, "error",
-		},
 	}
 	for _, test := range tests {
 		s := NewState()

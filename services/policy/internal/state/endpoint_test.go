@@ -25,6 +25,6 @@ func TestEndpointWhileNodesGainTheAuthority(t *testing.T) {
 	a := start("a", "tls://a:1", "PEM")
 	demand("a", a, a)
 	demand("b", b, a)
-	start("b", "tls://b:1", "") // as a notifier of release 0.2.0 records it
+	start("b", "tls://b:1", "") // with a certificate of the operator's
 	demand("a", a, api.Endpoint{URL: "tls://a:1,tls://b:1", Auth: true, Authority: "PEM"})
 }

@@ -14,7 +14,7 @@ import (
 // have been the only copy. Such a replica keeps its name, seats, files and journal, and is paused. Commands and peers
 // do not see it.
 func (d *Directory) IsKept() bool {
-	// A release that ignores the setting Removed may have promoted the replica, so the role is checked too.
+	// A stream of release 0.3.0 or earlier may have a promotion of such a replica, so the role is checked too.
 	paused := d.Settings.Removed && d.Settings.Paused
 	return paused && !d.Removing && d.Intent.Role == events.Slave
 }

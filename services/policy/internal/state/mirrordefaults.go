@@ -44,10 +44,6 @@ func replaceIfSet[T any](setting **T, requested, by *T) {
 // pool p. The tree is r.Path and everything below it. Trees further down lose their own defaults for those settings,
 // just as the same command overwrites those settings in existing directories.
 func (s *State) SetMirrorDefaults(p *Pool, r api.MirrorSettings, now events.Instant) (events.Fact, error) {
-	// A release with the trait Ends also knows mirror defaults.
-	if node := s.nodeLacking(func(t events.Traits) bool { return t.Ends }); node != "" {
-		return nil, fault.New(fault.VersionMismatch, "node %s, or the notifier, runs a release that would add directories without these settings: upgrade every node first", node)
-	}
 	if r.Paused != nil {
 		return nil, fault.New(fault.Usage, "a new directory cannot start paused")
 	}

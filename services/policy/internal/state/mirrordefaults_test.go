@@ -2,7 +2,6 @@ package state
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
@@ -110,15 +109,5 @@ func TestRefusedDefaults(t *testing.T) {
 	}
 	if err := s.setDefaults("/0", api.MirrorSettings{Paused: new(true)}); fault.CodeOf(err) != fault.Usage {
 		t.Errorf("paused: %v", err)
-	}
-	s.fold(up("old", "1")...)
-	if err := s.setDefaults("/0", r); fault.CodeOf(err) != fault.VersionMismatch || !strings.Contains(err.Error(), "node old") {
-		t.Errorf("beside an earlier release: %v", err)
-	}
-	for _, service := range []string{events.ServiceJournal, events.ServiceReplayer} {
-		s.fold(&events.InstanceAdded{Node: "old", Service: service, Incarnation: "2", Ends: true})
-	}
-	if err := s.setDefaults("/0", r); err != nil {
-		t.Errorf("after its upgrade: %v", err)
 	}
 }

@@ -101,10 +101,7 @@ type Relation struct {
 	// Former are the removed peerings that the other site may still consider valid.
 	Former      []events.PeerAdded
 	RemoteNames map[string]string // the other site's name for each shared pool
-	// SupportsPairingKeys is [State.SupportsPairingKeys].
-	SupportsPairingKeys bool
-	// SupportsPasses is [State.SupportsPasses].
-	SupportsPasses bool
+	Level       events.Level      // [State.Level], which a hello announces
 }
 
 // LocalPool returns the shared pool that has the given name at the other site.
@@ -123,8 +120,7 @@ func (r Relation) LocalPool(there string) (pool string, ok bool) {
 func (s *State) Relation(site string, now events.Instant) (r Relation) {
 	r.Site = site
 	r.RemoteNames = map[string]string{}
-	r.SupportsPairingKeys = s.SupportsPairingKeys()
-	r.SupportsPasses = s.SupportsPasses()
+	r.Level = s.Level()
 	// A record with an address wins over one without, and among those with an address the latest wins.
 	keepIfNewest := func(f events.PeerAdded) {
 		if r.Peer.URL == "" || (f.URL != "" && f.At > r.Peer.At) {
@@ -185,16 +181,6 @@ func (s *State) PeerSites() []string {
 	return slices.Compact(all)
 }
 
-// SupportsPairingKeys reports whether all live nodes can use and admit pairing keys.
-func (s *State) SupportsPairingKeys() bool {
-	return s.nodeLacking(func(t events.Traits) bool { return t.PairingKeys }) == ""
-}
-
-// SupportsPasses reports whether all live nodes are at [events.LevelPasses].
-func (s *State) SupportsPasses() bool {
-	return s.nodeLacking(func(t events.Traits) bool { return t.Level >= events.LevelPasses }) == ""
-}
-
 // RecordsOf returns a site's record in each pool that it shares, sorted by pool.
 func (s *State) RecordsOf(site string) (all []events.PeerAdded) {
 	for _, name := range slices.Sorted(maps.Keys(s.Pools)) {
@@ -210,7 +196,6 @@ const bandwidthMin = 32000
 
 // CheckBandwidth returns an error if this site cannot keep to a cap for a peer.
 func (s *State) CheckBandwidth(peer events.PeerAdded, rate uint64) error {
-	olderNode := s.nodeLacking(func(t events.Traits) bool { return t.Ends }) // a release with this trait also knows caps
 	switch {
 	case rate == 0: // no cap
 	case rate < bandwidthMin:
@@ -219,8 +204,6 @@ func (s *State) CheckBandwidth(peer events.PeerAdded, rate uint64) error {
 		return fault.New(fault.Usage, "that peer is a pool of this site, and has no link: `mirror set --bandwidth` slows its replicas")
 	case peer.Direction == events.SendOnly:
 		return fault.New(fault.Usage, "this site only sends to site %s: set the cap there, for the peer %s", peer.Site, s.Site.Name)
-	case olderNode != "":
-		return fault.New(fault.VersionMismatch, "node %s, or the notifier, runs a release that knows no cap for a peer: upgrade all of this site's nodes first", olderNode)
 	}
 	return nil
 }
@@ -324,8 +307,8 @@ func (s *State) CheckPairable(pool, site, there string) error {
 		if !ok {
 			continue
 		}
-		// A peer that only receives may have omitted its pool's name, because release 0.1.0 rejects that field. The check
-		// is then left to the peer, which makes it too.
+		// The record of a peer that only receives lacks the pool's name there if release 0.1.0 has stored it. The check is
+		// then left to the peer, which makes it too.
 		nameOmitted := peer.Direction == events.SendOnly && peer.RemotePool == ""
 		samePoolHere := name == pool
 		samePoolThere := peer.PoolThere() == there

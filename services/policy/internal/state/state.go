@@ -21,7 +21,7 @@ import (
 type State struct {
 	// POOLS
 	Site SiteIdentity
-	// Compacted is set once the identity stops earlier releases; see [events.Barrier].
+	// Compacted is [events.SiteNumbered].Compacted, which a new number must keep.
 	Compacted bool
 	Pools     map[string]*Pool
 	// Removed are former pools, with the peers that have yet to be notified.
