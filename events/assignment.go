@@ -39,8 +39,7 @@ func (a Assignment) Service() string {
 	return ServiceOf(a.Role)
 }
 
-// In DIRECTORIES a standby's seat has its own kinds of facts. With only a new field, a release that supports only the
-// owner's seat would mistake them for a move of the owner.
+// In DIRECTORIES a standby's seat has its own kinds of facts.
 type (
 	// CopyMapped records that a node is to host a standby of a directory, in a role. Epoch shares its counter with
 	// [DirectoryMapped], so no two mappings of a directory have the same epoch.
@@ -141,7 +140,7 @@ type AcquireAcknowledged struct {
 	Message string  `json:"message,omitempty"`
 	Mark    Mark    `json:"mark"` // the mark at which the node took over
 	At      Instant `json:"at"`
-	// Diagnosis has the cause and the remedies of Message, as JSON. Releases up to 0.5.0 omit it.
+	// Diagnosis has the cause and the remedies of Message, as JSON. Releases up to 0.5.0 have stored none.
 	Diagnosis string `json:"diagnosis,omitempty"`
 }
 

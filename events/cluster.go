@@ -45,7 +45,7 @@ type CopyReported struct {
 	// Damaged is set while the copy has blocks that could not be repaired.
 	Damaged bool `json:"damaged,omitempty"`
 	// Failing is why the disk of a copy that is otherwise healthy keeps failing. Policy counts the copy as faulty if the
-	// directory can do without it. Release 0.2.0 ignores both fields.
+	// directory can do without it.
 	Failing string `json:"failing,omitempty"`
 }
 

@@ -30,11 +30,10 @@ type DirectoryCreated struct {
 	At        Instant     `json:"at"`
 	// ClonedFrom is the origin of the directory's initial content, or nil if it starts empty.
 	ClonedFrom *Source `json:"cloned_from,omitempty"`
-	// DefaultMasters is the pool's default at the time, or zero for one master. It takes effect by a [ClusterConfigured],
-	// which earlier releases understand too.
+	// DefaultMasters is the pool's default at the time, or zero for one master. It takes effect by a [ClusterConfigured].
 	DefaultMasters int `json:"default_masters,omitempty"`
 	// MirrorDefaults are the defaults that were set at the time for the paths that contain the directory, or nil. They
-	// take effect through a [DirectoryConfigured], which earlier releases understand too.
+	// take effect through a [DirectoryConfigured].
 	MirrorDefaults *MirrorDefaults `json:"mirror_defaults,omitempty"`
 }
 
@@ -51,7 +50,7 @@ type Source struct {
 	// Vault is set if the point in time is one that Node has retained. It is the number of the vault there.
 	Vault uint32 `json:"vault,omitempty"`
 	// Image is set if the clone starts with one image, made from a snapshot. Position is then zero, which no history
-	// reaches: a release that skips this field must fail, and not clone the whole directory.
+	// reaches.
 	Image *SourceImage `json:"image,omitempty"`
 	// Plan is set if the drill of that recovery plan has made the clone, and may remove it.
 	Plan string `json:"plan,omitempty"`
@@ -194,10 +193,10 @@ type DirectoryConfigured struct {
 	// KeepRemoved is how long an image that was removed at the primary can be restored here. Zero disables this.
 	KeepRemoved time.Duration `json:"keep_removed,omitempty"` // nanoseconds
 	// Retain is how long the replica keeps its own past. Only a negative value discards what it has kept: zero may come
-	// from a release that does not know the setting, or from a stream that was rebuilt.
+	// from a stream that was rebuilt, or from a fact that an earlier release has stored.
 	Retain time.Duration `json:"retain,omitempty"` // nanoseconds
 	// Removed is set, with Paused, for a replica that was removed while its primary could not be reached. Its copy is
-	// kept. A release that skips this field shows a paused replica.
+	// kept.
 	Removed bool    `json:"removed,omitempty"`
 	At      Instant `json:"at"`
 	// Ended is set for a replica whose primary has removed the directory. It follows no source. A demotion clears it.

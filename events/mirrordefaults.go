@@ -19,7 +19,6 @@ type TreeDefaults struct {
 }
 
 // MirrorDefaultsSet records all defaults of a pool at this site. The newest one applies, until the pool is removed.
-// Releases up to 0.4.0 skip it.
 type MirrorDefaultsSet struct {
 	Pool string `json:"pool"`
 	// Trees are sorted by path, so a tree precedes those within it, whose settings override its own.

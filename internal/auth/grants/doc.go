@@ -33,7 +33,7 @@
 //   - A user that may create a consumer can have the server deliver to any subject (a push consumer). Services and
 //     operators may, and are trusted that far. So is the gate, which writes the server's list of users.
 //   - JetStream answers at any reply subject but its own, and so also at a stream's. Therefore only those trusted users
-//     may send it requests, and for one release the peers in compat.go. The services answer the other users, and
+//     may send it requests, and the peers that are not confined yet. The services answer the other users, and
 //     refuse such reply subjects (rpc.Answerable).
 //
 // A user that reads a stream is also notified when the stream has a new leader, and continues there.

@@ -52,7 +52,7 @@ func (u User) Of(connection string) Grant {
 }
 
 // IsUserKey reports whether s is the public half of a user's Ed25519 key. NATS also has post-quantum keys, but nodes
-// and peers of earlier releases refuse those.
+// and peers of release 0.6.0 refuse those.
 func IsUserKey(s string) bool {
 	_, err := nkeys.Decode(nkeys.PrefixByteUser, []byte(s)) // it takes no other algorithm
 	return err == nil && nkeys.IsValidPublicUserKey(s)

@@ -403,8 +403,14 @@ func (u *PeerUsers) directoriesGrant(p *poolUsers, peer events.PeerAdded, direct
 		return peerQueries(peer.Pool, directories)
 	}
 	g := Peer(u.site, peer.Pool, directories...)
-	if !peer.Confined {
-		return readingJournals(g, directories)
+	if peer.Confined {
+		return g
 	}
+	// Below [events.LevelPasses], a replica reads its source's journal from JetStream for a resync. With these permissions
+	// a peer can have a reply stored in a stream, so it loses them for good once it is confined.
+	for _, d := range directories {
+		g.Publish = append(g.Publish, restrictedRead(events.JournalStream(d.Name, d.ID))...)
+	}
+	g.Publish = sortedSet(g.Publish)
 	return g
 }

@@ -128,7 +128,7 @@ func (s *Signer) open() (err error) {
 	}
 	if s.session, err = logIn(s.Login); err != nil {
 		return fault.New(fault.Timeout,
-			"ssh %s: %w (it must log in without a question, at a host with a running site and a Tidemark later than 0.4.0)", s.Login, err)
+			"ssh %s: %w (it must log in without a question, at a host with a running site)", s.Login, err)
 	}
 	return nil
 }

@@ -32,7 +32,7 @@ type Home struct {
 	Copies bool `json:"copies"`
 }
 
-// storedHome is the content of homeFile. Earlier releases write no checksum, and ignore it.
+// storedHome is the content of homeFile. A record that an earlier release has stored may have no checksum.
 type storedHome struct {
 	Home
 	// Checksum tells a damaged record, which may be removed, from that of another site, which must not be.
@@ -62,7 +62,6 @@ func readHome(dir string) (storedHome, error) {
 	}
 	var h storedHome
 	err = json.Unmarshal(text, &h)
-	// stored recomputes the checksum. Earlier releases wrote none.
 	failsChecksum := h.Checksum != 0 && h != h.stored()
 	if err != nil || h.Site == "" || failsChecksum {
 		return storedHome{}, fault.New(fault.Corrupt,
@@ -93,7 +92,7 @@ func Remember(dir string, s Site, copies bool) error {
 		return err
 	}
 	err = privatefile.Replace(filepath.Join(dir, homeFile), string(text)+"\n")
-	// If the write only adds the checksum that an earlier release left out, a failure, as on a full disk, is no error.
+	// If the write only adds a missing checksum, a failure, as on a full disk, is no error.
 	onlyAddsChecksum := h.Home == known.Home
 	if err != nil && !onlyAddsChecksum {
 		return fmt.Errorf("note which site the data folder belongs to: %w", err)

@@ -121,8 +121,8 @@ func (d *details) setGateways(all []api.KnownClient) {
 	d.gateways = partOf(all, gatewaysShown)
 }
 
-// fetchOptional sends a request to a directory's host, and calls take with the reply. A host of an earlier release may
-// not serve the request. So if nothing responds, that is no error, and take is not called.
+// fetchOptional sends a request to a directory's host, and calls take with the reply. The host may have released or
+// demoted the directory since the last request. So if nothing responds, that is no error, and take is not called.
 func fetchOptional[Body, Reply any](
 	ctx context.Context, nc *nats.Conn, id events.DirectoryID, verb api.HostRequest[Body, Reply], request Body, take func(Reply),
 ) error {

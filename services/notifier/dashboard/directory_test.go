@@ -147,7 +147,7 @@ func TestDetailsOfALargeDirectory(t *testing.T) {
 		}),
 		api.ClientList.Handle(id, func(context.Context, api.Nothing) ([]api.KnownClient, error) {
 			return []api.KnownClient{{Name: "kvm1", State: api.ClientConnected, Open: []api.OpenImage{{Image: "disk0000"}}}}, nil
-		})) // like an earlier release, it serves neither jobs nor history
+		})) // it serves neither jobs nor history
 	if err != nil {
 		t.Fatal(err)
 	}

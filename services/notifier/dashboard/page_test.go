@@ -121,7 +121,7 @@ func TestOverviewSumsDirectoriesUp(t *testing.T) {
 	heard := snapshot(at(0), replica("vms/a", owned), replica("vms/b", owned, job), replica("vms/c"))
 	heard.Reports.Statuses["vms/a"].Contents.Gateways = []api.ClientSummary{{ID: 1, Name: "kvm1", State: api.ClientConnected, Images: 2}}
 	heard.Reports.Statuses["vms/b"].Contents.Gateways = []api.ClientSummary{{ID: 1, Name: "kvm1", State: api.ClientDelayed, Images: 1}}
-	heard.Reports.Statuses["vms/c"] = api.ReportedStatus{} // as release 0.2.0 reports
+	heard.Reports.Statuses["vms/c"] = api.ReportedStatus{} // its host has counted nothing yet
 	heard.Reports.Disks = map[string]api.Disk{"n1": {TotalBytes: 100 << 30, FreeBytes: 4 << 30, FullIn: 7200}}
 	s := NewState(noon())
 	s.ApplySnapshot(heard)

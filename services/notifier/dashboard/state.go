@@ -80,7 +80,7 @@ func (r *row) unheard() bool {
 	return !r.diverged() && slices.ContainsFunc(r.Replicas, isSilent)
 }
 
-// clients returns the directory's gateways and programs. A host of release 0.2.0 reports only the absent ones.
+// clients returns the directory's gateways and programs. Until the host has counted them, only the absent ones are known.
 func (r *row) clients() (all []api.ClientSummary) {
 	if r.contents != nil {
 		for _, c := range r.contents.Gateways {

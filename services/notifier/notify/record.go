@@ -61,8 +61,8 @@ type entry struct {
 	// Directories are the first of [finding.directories], and Critical counts them all if the cause is critical.
 	Directories []string `json:"directories"`
 	Critical    int      `json:"critical,omitempty"`
-	// Aspects are those that the last news about it had, and Earlier those of the news before. Releases up to 0.5.0 store
-	// neither, nor the Headline.
+	// Aspects are those that the last news about it had, and Earlier those of the news before. Releases up to 0.5.0 have
+	// stored neither, nor the Headline.
 	Aspects  []aspect `json:"aspects,omitempty"`
 	Earlier  []aspect `json:"earlier,omitempty"`
 	Headline string   `json:"headline,omitempty"`
@@ -257,7 +257,7 @@ func (r record) isNews(f finding, v *view) bool {
 // That longer wait is waived if quiet is set, which means that no message was sent for [relapseInterval].
 func (e entry) isNews(a aspect, lasted time.Duration, quiet bool) bool {
 	switch {
-	case e.Aspects == nil, slices.Contains(e.Aspects, a): // nil: the entry is from a release that stores no aspects
+	case e.Aspects == nil, slices.Contains(e.Aspects, a): // nil until completeAspects has run
 		return false
 	case slices.Contains(e.Earlier, a) && !quiet:
 		return lasted >= relapseDelay

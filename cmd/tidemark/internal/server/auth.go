@@ -438,7 +438,7 @@ func (p *process) checkSiteKey(ctx context.Context) error {
 	info, err := api.LogInfo.Call(ctx, api.ToSite(p.bus.Conn()), api.Nothing{})
 	if err != nil || info.SiteKey == "" || info.SiteKey == p.creds.dialer.Public() {
 		// The keys match, or there is no site key to compare with.
-		return nil //nolint:nilerr // an outside server, or release 0.1.0
+		return nil //nolint:nilerr // an outside server does not answer
 	}
 	site, err := peerWithAuth(ctx, p.bus)
 	if err != nil || site == "" {

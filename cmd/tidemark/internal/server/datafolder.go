@@ -80,8 +80,8 @@ func LockAll(data string) (release func(), err error) {
 	return l.release, err
 }
 
-// probeFileSystems logs the capabilities of the data folder's file systems. It rejects no file system, because sites
-// that earlier releases have created may already run on it. part names a service, or "nats", whose lock this process
+// probeFileSystems logs the capabilities of the data folder's file systems. It rejects no file system, because a site
+// may already run on it. part names a service, or "nats", whose lock this process
 // holds. No other process holds that lock, so the name makes the probe's file unique.
 func probeFileSystems(log *slog.Logger, data, part string) {
 	node := site.Node{Data: data}

@@ -18,7 +18,7 @@ import (
 )
 
 // A doubt is a value that is well-formed, but cannot mean what the operator intends. `config check` refuses it. A
-// process only warns, because earlier releases started with it.
+// process only warns, so that an upgrade stops no site that has run with it.
 
 // doubts collects the doubts about a configuration. The message of each begins with its flag.
 type doubts []error

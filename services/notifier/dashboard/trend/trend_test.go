@@ -77,7 +77,7 @@ func TestSamplesOfBriefSurveys(t *testing.T) {
 	}{
 		"guests write":           {read(105, "a", 600), "[3 100 0 70] true"},
 		"the host has restarted": {read(105, "b", 600), "[3 NaN 0 70] true"},
-		"it runs release 0.3.0":  {read(105, "a"), "[NaN NaN 0 70] true"},
+		"it reports no counters": {read(105, "a"), "[NaN NaN 0 70] true"},
 		"a long pause":           {read(200, "a", 600), "[0 0 0 0] false"},
 		"the clock was set back": {read(90, "a", 600), "[0 0 0 0] false"},
 	} {
