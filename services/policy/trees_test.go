@@ -15,7 +15,7 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// shelf is what a peer of the released version has of the pool vms: it lists it, and refuses to say more.
+// shelf is what a peer has of the pool vms: it lists it, and refuses to say more.
 type shelf struct {
 	mu   sync.Mutex
 	all  []api.Directory
@@ -43,7 +43,7 @@ func (s *shelf) fail(err error) {
 	s.lost = err
 }
 
-func (s *shelf) list(context.Context, api.PoolFilter) ([]api.Directory, error) {
+func (s *shelf) list(context.Context, api.SharedFilter) ([]api.Directory, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.seen++
