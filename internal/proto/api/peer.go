@@ -13,7 +13,7 @@ import (
 type PeerTokenRequest struct {
 	Pool    string        `json:"pool"`
 	Expires time.Duration `json:"expires"` // nanoseconds; zero is 24 hours
-	// OmitAuthority asks for a token without the site's authority, which the importing site then gets as a file.
+	// OmitAuthority asks for a token without the site's authority. Only a command of release 0.6.0 sends it.
 	OmitAuthority *bool `json:"omit_authority,omitempty"`
 }
 

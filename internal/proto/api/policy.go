@@ -474,7 +474,7 @@ type SiteState interface {
 // ReasonRemovedHere begins the [AvailableDirectory.Reason] of a directory that this site leaves out on purpose.
 const ReasonRemovedHere = "it was removed here"
 
-// IsRemovedHere returns RemovedHere.
+// IsRemovedHere reports whether RemovedHere is set, or Reason says so.
 func (d AvailableDirectory) IsRemovedHere() bool {
 	return d.RemovedHere || strings.HasPrefix(d.Reason, ReasonRemovedHere)
 }
