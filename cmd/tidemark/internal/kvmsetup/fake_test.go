@@ -31,8 +31,6 @@ type fakeHost struct {
 	*network
 	name, root string
 	identity
-	// earlier makes the host lack `guest reload`, as release 0.5.0 does.
-	earlier bool
 	// refuses fails each program whose command line has this text.
 	refuses string
 
@@ -259,8 +257,6 @@ func (h *fakeHost) tidemark(input string, args []string) result {
 	switch {
 	case args[0] == "access":
 		return reply([]api.AccessKey{{Key: args[2]}})
-	case args[0] == "guest":
-		return succeedsIf(!h.earlier)
 	case args[0] == "config":
 		return succeedsIf(strings.HasPrefix(h.file(strings.TrimSuffix(args[2], ".toml")), "https:"))
 	case h.UUID == "":

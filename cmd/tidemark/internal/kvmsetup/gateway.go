@@ -56,7 +56,7 @@ func (s setup) chooseGateway(ctx context.Context, place string) error {
 }
 
 // placeGateway writes the systemd drop-ins that run the gateway inside its site's process, or removes them if place is
-// apart. The drop-ins configure that with environment variables, which an earlier release of Tidemark ignores.
+// apart. The drop-ins configure that with environment variables.
 func (s setup) placeGateway(ctx context.Context, place, siteName string) error {
 	dropIns := []struct{ unit, text string }{
 		{siteUnit(siteName), "[Service]\nStateDirectory=tidemark-gateway\nEnvironment=TIDEMARK_HOST_GATEWAY=" + gatewayData + "\n"},

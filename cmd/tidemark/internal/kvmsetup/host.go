@@ -14,7 +14,7 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// host is this host or the other one, of any release from 0.4.0 on.
+// host is this host or the other one.
 type host struct {
 	// label names the host in errors.
 	label string
@@ -85,14 +85,10 @@ func (h host) do(ctx context.Context, args ...string) error {
 	return h.failure(h.run(ctx, "", args...))
 }
 
-// step runs a step, and shows its messages.
+// step runs a step, and shows its messages. If a step fails with messages, they already give the cause, so the error
+// carries only an exit code.
 func (h host) step(ctx context.Context, input string, args ...string) error {
-	return h.finish(h.runStep(ctx, input, args...))
-}
-
-// finish prints the messages of a step that the host has run, and fails if the step has failed. If there were messages,
-// they already give the cause, so the error carries only an exit code.
-func (h host) finish(r result) error {
+	r := h.runStep(ctx, input, args...)
 	if r.messages == "" {
 		return h.failure(r)
 	}

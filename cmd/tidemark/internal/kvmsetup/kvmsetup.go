@@ -1,8 +1,8 @@
 // Package kvmsetup is tidemark-kvm-setup. It runs the commands of docs/guides/separate-hosts.md for two hosts that are each
 // a site and a hypervisor.
 //
-// The other host may run an earlier release, in which the set-up is a shell script. So this package reaches a site only
-// through the command tidemark of that site's host, and changes a host's units only through the steps that the script has.
+// The other host may run the previous release. So this package reaches a site only through the command tidemark of that
+// site's host, and changes a host's units only through the steps in steps.go.
 //
 // Every command can be interrupted and run again. A line of success follows a check of what it says.
 //

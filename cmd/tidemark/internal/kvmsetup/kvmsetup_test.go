@@ -23,7 +23,7 @@ func contains(t *testing.T, text string, parts ...string) {
 func TestExitCodes(t *testing.T) {
 	for line, want := range map[string]int{
 		"--help": 0, "-h site": 0, "": exitUsage, "site east": exitUsage, "pair --replace vms": exitUsage, "pair vms a b": exitUsage,
-		"notify a b c": exitUsage, "site east east": exitFailed, "step site_name": exitFailed,
+		"notify a b c": exitUsage, "site east east": exitFailed, "step use_urls east": exitFailed,
 	} {
 		notRoot := setup{out: io.Discard, messages: io.Discard}
 		if code := notRoot.main(t.Context(), words(line)); code != want {
@@ -191,7 +191,7 @@ func TestNotify(t *testing.T) {
 func TestNotifyRestartsNoSiteThatHasTheGatewayOfAnExposedGuest(t *testing.T) {
 	east, west := paired(t)
 	east.restarted, west.restarted = nil, nil
-	east.earlier, east.guests = true, []string{"web"}
+	east.guests = []string{"web"}
 	east.put("/var/lib/tidemark-gateway/site.sock", "a socket")
 	west.fails("notify https://n https://w root@east https://e", "I/O errors to web")
 	if len(east.restarted)+len(west.restarted) > 0 {
@@ -199,27 +199,9 @@ func TestNotifyRestartsNoSiteThatHasTheGatewayOfAnExposedGuest(t *testing.T) {
 	}
 }
 
-// These are the calls of the scripts of releases 0.4.0 and 0.5.0.
-func TestStepsOfEarlierReleases(t *testing.T) {
+func TestUnknownStepNamesTheUpgrade(t *testing.T) {
 	east := newNetwork(t).install("east", "east")
-	if got := east.must("step site_name").out; got != "east\n" {
-		t.Errorf("the name is %q", got)
-	}
-	east.must("step create_pool vms")
-	east.must("step create_pool vms")
-	contains(t, east.must("step token mirror peer create-token vms --expires 1h").out, "east")
-	east.fails("step token mirror peer create-token other --expires 1h", "not_found")
-	contains(t, east.must("step site mirror defaults list vms -o json").out, "[]")
-	if got := east.must("step quietly site mirror set vms/... --auto-resync --also-new"); got != (result{}) {
-		t.Errorf("%+v", got)
-	}
-	east.fails("step has_context /etc east", "")
-	east.put("/etc/tidemark/context/east/context.json", "{}")
-	east.must("step has_context /etc east")
-	if r := east.setup("east key\n", "step", "add_context", "/etc", "east"); r.code != 0 || east.contexts[[2]string{"/etc", "east"}].Creds != "key" {
-		t.Errorf("%+v", r)
-	}
-	if r := east.setup("", "step", "later"); r.code != exitUnknown {
+	if r := east.setup("", "step", "site_name"); r.code != exitUnknown || !strings.Contains(r.messages, "upgrade it through 0.6.0") {
 		t.Errorf("%+v", r)
 	}
 }

@@ -108,11 +108,7 @@ func urlsOf(given string) (string, error) {
 // stage has the site's host check the URLs for a setting, notify or heartbeat, and store them for a later step that
 // puts them to use.
 func (s site) stage(ctx context.Context, setting, urls string) error {
-	r := s.runStep(ctx, urls, stepStageURLs, s.Name, setting)
-	if r.code == exitUnknown {
-		return fmt.Errorf("the release at %s sends no messages: upgrade it first", s.label)
-	}
-	return s.finish(r)
+	return s.step(ctx, urls, stepStageURLs, s.Name, setting)
 }
 
 // stageURLs reads the URLs for a site's setting, notify or heartbeat, from standard input. If the site would accept

@@ -98,12 +98,12 @@ func (s setup) follow(ctx context.Context, pool string, follower, source site) e
 	}
 	s.sayf("%s follows pool %s of %s", follower.Name, pool, source.Name)
 
-	// Turn automatic resyncs on at both sites, because after a fail-over the source has the replicas. A site with an
-	// earlier release may refuse the setting. That is only a warning, because the guests are protected without it.
+	// Turn automatic resyncs on at both sites, because after a fail-over the source has the replicas. A failure is only a
+	// warning, because the guests are protected without it.
 	for _, at := range []site{source, follower} {
 		if err := at.resyncByDefault(ctx, pool); err != nil {
 			s.warnf("%s: %v", program, err)
-			s.warnf("replicas at %s will not catch up by themselves after a long outage: mend that, or upgrade it, and run this again", at.Name)
+			s.warnf("replicas at %s will not catch up by themselves after a long outage: fix that, and run this again", at.Name)
 		}
 	}
 	return nil

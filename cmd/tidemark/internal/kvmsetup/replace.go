@@ -303,8 +303,8 @@ func (r succession) failover(ctx context.Context, pool string) string {
 }
 
 // record durably stores what is known of the lost site in [replacementFile] at the surviving host, so that a second run
-// can finish an interrupted replacement. It uses only dd, mv and sync, because that host may run any release of
-// Tidemark.
+// can finish an interrupted replacement. It uses only dd, mv and sync, because the set-up has no step for
+// this.
 func (r succession) record(ctx context.Context) error {
 	const draft = replacementFile + ".new"
 	text, _ := json.Marshal(r.lost) // strings always encode

@@ -136,12 +136,12 @@ func TestReplaceRefusals(t *testing.T) {
 	checkPaired(t, east, west.hosts["west"], "vms", "work")
 }
 
-// The set-up of release 0.5.0 gave a reinstalled host its keys, and kept the lost site as the peer.
+// A set-up of release 0.5.0 has stored keys at the reinstalled host, and kept the lost site as the peer.
 func TestReplaceKeepsTheSuccessorsKey(t *testing.T) {
 	_, west := paired(t)
 	east := west.install("east", "east")
 	west.keys = append(west.keys, api.AccessKey{Name: "gateway-east-2026-01-01-7", Key: "new"})
-	east.setup("west new", "step", "add_context", "/etc", "west")
+	east.withContexts("/etc", "west new", words("context add west --token-file -"))
 	west.must("pair --replace vms root@east")
 	checkPaired(t, east, west, "vms")
 	if key := east.contexts[[2]string{"/etc", "west"}].Creds; key != "new" {
@@ -160,12 +160,10 @@ func TestReplaceRestartsNoGatewayUnderAnExposedGuest(t *testing.T) {
 	printed += east.fails(line, "libvirt is down").out
 	west.guestsError, west.reporting = nil, []string{"db"}
 	printed += east.fails(line, "shut down db").out
-	west.earlier, west.guests, west.reporting = true, []string{"web"}, nil
-	printed += east.fails(line, "upgrade that host, or shut down web").out
 	if slices.Contains(west.restarted, gatewayUnit) || strings.Contains(printed, claim) {
 		t.Errorf("west has restarted %v: %s", west.restarted, printed)
 	}
-	west.guests = nil
+	west.reporting = nil
 	if contains(t, east.must(line).out, claim); !slices.Contains(west.restarted, gatewayUnit) {
 		t.Errorf("west has restarted only %v", west.restarted)
 	}

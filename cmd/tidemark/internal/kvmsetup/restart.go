@@ -13,7 +13,7 @@ import (
 
 const gatewayData = "/var/lib/tidemark-gateway"
 
-// printRunningDomains needs nothing of Tidemark, so a host of an earlier release can run it too.
+// printRunningDomains is a shell command that prints libvirt's status files.
 const printRunningDomains = `for file in ` + guest.StatusFiles + `; do [ ! -e "$file" ] || cat "$file"; done`
 
 // restartRisk returns an error that names the guests to which a restart of the host's gateway would give I/O errors,
@@ -39,12 +39,7 @@ func (h host) restartRisk(ctx context.Context) error {
 		}
 	}
 	if len(exposed) > 0 {
-		canReload := h.do(ctx, "tidemark", "guest", "reload", "--all", "--help") == nil // an earlier release cannot
-		if canReload {
-			remedies = append(remedies, "run there: "+hints.Reload(exposed...).String())
-		} else {
-			remedies = append(remedies, "upgrade that host, or shut down "+strings.Join(exposed, ", "))
-		}
+		remedies = append(remedies, "run there: "+hints.Reload(exposed...).String())
 	}
 	return fmt.Errorf("at %s, a restart of the gateway would give I/O errors to %s; to end that, %s",
 		h.label, strings.Join(names, ", "), strings.Join(remedies, "; "))

@@ -6,20 +6,20 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/fileio"
+	"tidemark/internal/proto/hints"
 )
 
 // inputBytesMax bounds a token or a list of URLs.
 const inputBytesMax = 1 << 20
 
-// The steps that this release asks of a host. Releases 0.4.0 and 0.5.0 have functions of these names, except that 0.4.0
-// lacks those for URLs.
+// The steps that one host asks of the other.
 const (
 	stepStartGateway = "start_gateway" // CONTEXTS
 	stepStageURLs    = "stage_urls"    // SITE SETTING, and the URLs as input
 	stepUseURLs      = "use_urls"      // SITE
 )
 
-// step runs one named step of the set-up at this host. The caller may be the set-up of another release at the other
+// step runs one named step of the set-up at this host. The caller may be the set-up of the previous release at the other
 // host, so the names and arguments of steps must never change.
 func (s setup) step(ctx context.Context, name string, args []string) error {
 	switch {
@@ -30,7 +30,9 @@ func (s setup) step(ctx context.Context, name string, args []string) error {
 	case name == stepUseURLs && len(args) == 1:
 		return s.useURLs(ctx, args[0])
 	}
-	return s.earlierStep(ctx, name, args)
+	s.warnf("%s: at %s there is no step %s with %d arguments: if the other host runs a release before 0.6.0, upgrade it through 0.6.0",
+		program, s.hostname, hints.Words(name), len(args))
+	return exitError(exitUnknown)
 }
 
 func readInput(from io.Reader) (string, error) {
