@@ -182,8 +182,7 @@ func (d directory) status(ctx context.Context) (api.Status, error) {
 	return repeat(ctx, func() (api.Status, error) {
 		status, err := api.DirectoryStatus.Call(ctx, d, api.Nothing{})
 		if err == nil && status.Contents == nil { // such a status lists no schedules, even if the directory has some
-			err = fault.New(fault.NotReady, "directory %s is not open, or its node runs a release without volumes; its state is %s",
-				d.name, status.State)
+			err = fault.New(fault.NotReady, "directory %s is not open; its state is %s", d.name, status.State)
 		}
 		return status, err
 	})

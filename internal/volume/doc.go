@@ -38,7 +38,7 @@
 // # Files
 //
 //	host       host.go
-//	           stale.go compat.go superblock*.go
+//	           stale.go superblock*.go
 //	lookup     missing.go
 //	site       create.go settings.go copies.go delete.go ownership.go snapshots.go site.go
 //	requests   directory.go

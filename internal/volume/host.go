@@ -69,7 +69,7 @@ func (h Host) attach(ctx context.Context, v found, readOnly bool) (path string, 
 	if err != nil {
 		return "", err
 	}
-	if err := v.checkDevice(ctx, d); err != nil {
+	if err := v.checkDevice(d); err != nil {
 		h.undoAttach(ctx, v.ID)
 		return "", err
 	}
@@ -82,7 +82,7 @@ func (h Host) detachIfStale(ctx context.Context, v found) error {
 	if err != nil {
 		return fault.Ignore(fault.NotFound, err)
 	}
-	why := v.checkDevice(ctx, d)
+	why := v.checkDevice(d)
 	if !errors.Is(why, ErrStale) {
 		return why
 	}
@@ -124,7 +124,7 @@ func (h Host) awaitDevice(ctx context.Context, v found, size uint64) (device.Dev
 		if err != nil {
 			return d, err
 		}
-		switch err := v.checkDevice(ctx, d); {
+		switch err := v.checkDevice(d); {
 		case err != nil:
 			return d, err
 		case d.Size < size:

@@ -56,7 +56,7 @@ func (s foundSnapshot) fileSystem(ctx context.Context) (string, error) {
 	}
 	head, err := s.of.dir.read(ctx, api.ContentName{Image: handle(s.of.image), Snapshot: s.uuid}, headBytes)
 	if err != nil {
-		// Release 0.3.0 does not let a driver read. The type then stays unknown until the first mount.
+		// A NATS server with its own list of users may deny the read. The type then stays unknown until the first mount.
 		return "", fault.Ignore(fault.Denied, err)
 	}
 	return recognise(head, s.Size).fileSystem, nil

@@ -1,8 +1,6 @@
 package volume
 
 import (
-	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -24,18 +22,16 @@ func errBroken(d device.Device) error {
 }
 
 // checkDevice returns [ErrStale] if the block device d has failed, or belongs to an image other than the volume's.
-func (v found) checkDevice(ctx context.Context, d device.Device) error {
+func (v found) checkDevice(d device.Device) error {
 	switch {
 	case Broken(d):
 		return errBroken(d)
 	case d.UUID == v.image.UUID:
 		return nil
-	case d.UUID == "": // a `map serve` of release 0.3.0 reports none
-		if may, err := v.mayHaveDevice(ctx, d); may || err != nil {
-			return err
-		}
+	case d.Path == "": // it is still being mapped, and its image is not known yet
+		return nil
 	}
-	other := cmp.Or(d.UUID, "of the same name")
+	other := d.UUID
 	if d.NewName != "" {
 		other += ", since renamed to " + d.NewName
 	}

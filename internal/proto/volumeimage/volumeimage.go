@@ -49,8 +49,8 @@ func IsPresent(name string, metadata map[string]string) bool {
 }
 
 // OwnsDirectory reports whether the volume with the given UUID owns its directory, so that the directory's history and
-// schedule may be deleted with the volume. Release 0.3.0 did not set [KeyOwnsDirectory]. Without that key, any volume
-// that a driver has made counts as an owner.
+// schedule may be deleted with the volume. The volumes that release 0.3.0 has stored lack [KeyOwnsDirectory].
+// Without that key, any volume that a driver has made counts as an owner.
 func OwnsDirectory(uuid string, metadata map[string]string) bool {
 	if owns, ok := metadata[KeyOwnsDirectory]; ok {
 		return owns == uuid
