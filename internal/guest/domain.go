@@ -92,7 +92,30 @@ type domain struct {
 		Address string `xml:"address,attr"`
 	} `xml:"devices>interface>mac"`
 
-	text string
+	text     string
+	verbatim bool     // the guest's record has text as it is
+	unmarked []string // the traits of the guest's old XML that still need their markers; see [oldPrefix]
+}
+
+// UnmarshalXML decodes a domain. It normalises a label that release 0.4.0 has stored, which alone lacks Policies.
+func (d *domain) UnmarshalXML(from *xml.Decoder, start xml.StartElement) error {
+	type fields domain
+	if err := from.DecodeElement((*fields)(d), &start); err != nil || d.Metadata.Label.Policies != "" {
+		return err
+	}
+	var own []string
+	for _, k := range d.ownDisks() {
+		if k.Driver.ErrorPolicy == policyReport { // the only policy that it gave
+			own = append(own, k.policy())
+		}
+	}
+	d.Metadata.Label.Policies = cmp.Or(strings.Join(own, " "), noPolicies)
+	d.verbatim = true // an upgrade alone changes no record
+	// The guest's old disks have no markers, and are not known. The MAC addresses take their place.
+	for _, mac := range d.MACs {
+		d.unmarked = append(d.unmarked, mac.Address)
+	}
+	return nil
 }
 
 type domainDisk struct {

@@ -35,8 +35,7 @@ func (p *permits) stayedOn(image, timeline string) bool {
 	return slices.Equal(p.notesWith(timelineStem(image)), []string{timelineNote(image, timeline)})
 }
 
-// noteTimeline notes that the guest uses an image on a timeline. It ignores the empty timeline, which a site or a gateway
-// of release 0.4.0 gives.
+// noteTimeline notes that the guest uses an image on a timeline. It ignores the empty timeline of a missing image.
 func (p *permits) noteTimeline(ctx context.Context, image, timeline string) error {
 	note := timelineNote(image, timeline)
 	if timeline == "" || slices.Contains(p.notes, note) {
@@ -81,7 +80,7 @@ func (h *hook) noteTimelines(ctx context.Context) (changed string, _ error) {
 		if err := h.permits.noteTimeline(ctx, k.image(), reply.Timeline); err != nil {
 			return "", err
 		}
-		if reply.Timeline != "" && !h.permits.stayedOn(k.image(), reply.Timeline) {
+		if !h.permits.stayedOn(k.image(), reply.Timeline) {
 			changed = k.image()
 		}
 	}
@@ -117,7 +116,7 @@ func (d directory) timeline(of domain, k domainDisk) string {
 
 // noteFirstTimelines notes, at the host, the present timeline of each disk that has no noted timeline yet. The notes
 // show later whether the guest needs a new generation ID. The hook writes them at a start, so they are missing for
-// disks that a running guest got from `guest protect`, or before an upgrade.
+// disks that a running guest got from `guest protect`.
 func (d directory) noteFirstTimelines(ctx context.Context, host Host, of domain) error {
 	if of.GenerationID == nil {
 		return nil

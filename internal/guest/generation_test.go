@@ -37,9 +37,6 @@ func TestGuestThatWentBackNeedsAnotherGenerationID(t *testing.T) {
 	a.must(a.call("prepare started prepare")) // a power cut
 	a.startRenews(false)
 	b.startRenews(true)
-	a.image.timeline = "" // of release 0.4.0
-	a.must(a.call("prepare started"))
-	a.startRenews(true)
 	a.image.timeline = "rolled back"
 	for _, start := range []string{"prepare", "prepare", "migrate prepare", "restore prepare"} {
 		a.startRenews(true)

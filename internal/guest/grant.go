@@ -31,7 +31,7 @@ func (h Host) Revoke(ctx context.Context, uuid string, image events.ImageName) (
 func (root localFiles) noteDomain(call HookCall) error {
 	host := &confine.Host{Root: string(root)}
 	switch call.Operation {
-	case "prepare", "start": // the script of release 0.6.0 passes only the first; only the second has the backing chains
+	case "prepare", "start": // only the second has the backing chains, but an installed script of release 0.6.0 does not pass it
 		return host.NoteStart(call.XML)
 	case "started":
 		return host.Note()

@@ -31,7 +31,7 @@ func (h *hook) noteDisks(ctx context.Context, reason string) error {
 		name, _ := disk.Source.export()
 		version, err := h.version(ctx, l.Gateway, name.String())
 		if err != nil {
-			return fault.Ignore(fault.Usage, err) // a gateway of release 0.3.0 does not know the question
+			return err
 		}
 		// The watcher has decided that this guest must never be resumed, so its memory fits no known content of the
 		// disk. A restore will find that "unknown" differs from the disk's version.

@@ -64,11 +64,10 @@ func peerWait(awaited deviceproto.Awaited, settings, directory string) string {
 		strings.Join(awaited.Sites, " or "), minutesLeft, remark)
 }
 
-// cannotTell reports whether err means that the NBD server does not support a request that is meant for gateways. That
-// server is a gateway of release 0.4.0, or a site's own NBD socket.
+// cannotTell reports whether err means that the NBD server is no gateway, but a site's own NBD socket.
 func cannotTell(err error) bool {
 	refusal, refused := errors.AsType[*nbdclient.RefusedError](err)
-	return fault.CodeOf(err) == fault.Usage || (refused && refusal.Reply == wire.RepErrUnsup)
+	return refused && refusal.Reply == wire.RepErrUnsup
 }
 
 // awaitPeers waits while the guest's site has yet to hear from other sites that may have taken the guest over. It fails

@@ -27,13 +27,9 @@ func setMarker(ctx context.Context, at files, names []string, d defined) error {
 	if !d.lasting() || slices.Contains(names, markerPrefix+d.UUID) {
 		return nil
 	}
-	// Only release 0.4.0 wrote labels without Policies. It made no markers of the guest's old disks, by which the hook
-	// recognizes the guest's old XML under a new UUID. Markers of the MAC addresses take their place.
-	if d.Metadata.Label.Policies == "" {
-		for _, mac := range d.MACs {
-			if err := at.Touch(ctx, oldMarker(d.UUID, d.Name, mac.Address)); err != nil {
-				return err
-			}
+	for _, trait := range d.unmarked {
+		if err := at.Touch(ctx, oldMarker(d.UUID, d.Name, trait)); err != nil {
+			return err
 		}
 	}
 	if err := at.Touch(ctx, markerFile(d.UUID)); err != nil {

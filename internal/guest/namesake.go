@@ -14,7 +14,7 @@ import (
 )
 
 // oldPrefix begins the markers by which the hook knows a guest's old XML under a new UUID. Each stands for the domain's
-// name together with a trait: the location of an old disk, or a MAC address if release 0.4.0 has moved the disks. The
+// name together with a trait: the location of an old disk, or a MAC address if that location is not known. The
 // name is plain, so that the hook's script calls the program for no other unlabelled domain.
 const oldPrefix = "old-"
 

@@ -62,8 +62,8 @@ func (d domain) notedLabel(l Label) Label {
 
 // withNotes adds two lists to the label in text, the XML of a new definition: the disks that are excluded from
 // protection, and the disks' original driver settings. Both come from the guest's record. The host's earlier definition
-// fills any gaps, because a host of release 0.4.0 does not pass these facts on. withNotes also removes an excluded
-// disk's PCI address if another device has it.
+// fills any gaps, because a record need not have these facts. withNotes also removes an excluded disk's
+// PCI address if another device has it.
 func (s *starter) withNotes(text string) string {
 	d, err := parseDomain(text)
 	if err != nil { // libvirt will say why

@@ -18,7 +18,7 @@ const (
 	policyReport = "report"
 )
 
-// noPolicies in a label says that none is Tidemark's. Only release 0.4.0 left the attribute out.
+// noPolicies in a label says that none is Tidemark's.
 const noPolicies = "none"
 
 // watcherFile, among a host's permits, says that the host has a watcher.
@@ -42,9 +42,7 @@ func (p *permits) policy(l Label) string {
 func (d domain) ownPolicies() (all []string) {
 	noted := strings.Fields(d.Metadata.Label.Policies)
 	for _, k := range d.Disks {
-		// Release 0.4.0 gave its disks this policy, and noted none in the label.
-		ofEarlierRelease := len(noted) == 0 && k.Driver.ErrorPolicy == policyReport && k.Source.imageIn(d.label()) != ""
-		if ofEarlierRelease || slices.Contains(noted, k.policy()) {
+		if slices.Contains(noted, k.policy()) {
 			all = append(all, k.policy())
 		}
 	}
@@ -96,7 +94,7 @@ func withPolicy(text, policy string) string {
 // portable returns the domain's XML as the guest's record stores it: without the error policies that Tidemark has set.
 // Another host that starts the guest may have no watcher to resume it, so each host chooses the policy itself.
 func (d domain) portable() string {
-	if d.Metadata.Label.Policies == "" { // an upgrade alone changes no record
+	if d.verbatim {
 		return d.text
 	}
 	return withPolicy(d.text, "")

@@ -40,3 +40,14 @@ func TestOnlyAGuestThatIsResumedPauses(t *testing.T) {
 		}
 	}
 }
+
+func TestLabelWithoutPolicies(t *testing.T) {
+	t.Parallel()
+	const card = `</disk><interface><mac address="52:54:00:00:00:01"/></interface><disk>`
+	for label, old := range map[string]bool{``: true, `policies="vda=report"`: false} {
+		d := runningWeb(t, label, card+`<driver error_policy="report"/>`)
+		if !OwnsPolicy(d.text, "vda") || (d.portable() == d.text) != old || (len(d.unmarked) == 1) != old {
+			t.Errorf("with %q: policies %v, traits %v, in the record %s", label, d.ownPolicies(), d.unmarked, d.portable())
+		}
+	}
+}

@@ -99,8 +99,8 @@ func TestHookAwaitsPeersUnlessCommanded(t *testing.T) {
 	}
 	a.image.awaited.Sites, a.image.awaitedErr = nil, fault.New(fault.NotPrimary, "just replaced")
 	a.refuses(fault.NotReady, "prepare")
-	a.image.awaitedErr = fault.New(fault.Usage, "an old gateway")
-	a.must(a.call("prepare"))
+	a.image.awaitedErr = fault.New(fault.Usage, "a gateway that lacks the request")
+	a.refuses(fault.NotReady, "prepare")
 	a.image.awaitedErr = fault.New(fault.Denied, "no gateway: %w", &nbdclient.RefusedError{Reply: wire.RepErrUnsup})
 	a.must(a.call("prepare"))
 	a.image.awaitedErr = fault.New(fault.Denied, "a gateway that stops: %w", &nbdclient.RefusedError{Reply: wire.RepErrShutdown})
@@ -191,15 +191,6 @@ func TestStartsKeepTheirOrderUnlessOneIsStuck(t *testing.T) {
 		now = now.Add(step.after)
 		if got := r.takeTurn(step.start, now); got != step.turn {
 			t.Fatalf("step %d: %v", i, got)
-		}
-	}
-}
-
-func TestFailedStartGivesTheHooksOwnWords(t *testing.T) {
-	const prefix = "Hook script execution failed: internal error: Child process (LC_ALL=C " + HookFile + " web prepare begin -) unexpected exit status 5:"
-	for text, want := range map[string]string{prefix + " tidemark: web was redefined\n": "web was redefined", prefix: prefix, "no\nmemory": "no memory"} {
-		if got := startFailure(errors.New(text)); got != want {
-			t.Errorf("%q, want %q", got, want)
 		}
 	}
 }

@@ -208,11 +208,9 @@ func (r *resumer) checkTethers(ctx context.Context, d domain, tethered tethers) 
 		return never("%s", tethered.Never)
 	}
 	for _, k := range d.ownDisks() {
-		version, noted := tethered.Disks[k.key()]
 		switch {
 		case k.Source.Dev != "": // a device has its mapping in place of a tether
-		case version != "": // a gateway of release 0.4.0 has no tethers, and gave the disk's version
-		case !noted:
+		case tethered.lacks(k):
 			return never("its gateway has not tethered %s", k.image())
 		default:
 			req := deviceproto.Request{Verb: deviceproto.Tethered, ID: d.UUID, Image: k.image(), Process: tethered.Process}
@@ -321,8 +319,6 @@ func (r *resumer) checkDisks(ctx context.Context, d domain, tethered tethers, fa
 	for _, k := range d.ownDisks() {
 		reply, err := r.checkDisk(ctx, d, tethered, k)
 		switch {
-		case fault.CodeOf(err) == fault.Usage:
-			return reply, errors.New("its gateway runs an earlier release, and must be restarted")
 		case errors.Is(err, context.DeadlineExceeded):
 			return reply, fmt.Errorf("%s is not served", k.image())
 		case err != nil:
@@ -337,19 +333,12 @@ func (r *resumer) checkDisks(ctx context.Context, d domain, tethered tethers, fa
 // checkDisk asks the gateway to vouch that one disk is as the paused guest has left it.
 func (r *resumer) checkDisk(ctx context.Context, d domain, tethered tethers, k domainDisk) (reply deviceproto.Reply, err error) {
 	req := deviceproto.Request{Verb: deviceproto.Vouch, ID: d.UUID, Image: k.image(), Process: tethered.Process}
-	version, noted := tethered.Disks[k.key()]
 	switch {
 	case k.Source.Dev != "": // a device has its mapping in place of a tether to qemu's process
 		req.Process = 0
 		err = r.checkDevice(ctx, d.label().Gateway, k.image())
-	case !noted:
+	case tethered.lacks(k):
 		err = never("the gateway was not keeping it for the guest when that paused")
-	case version != "":
-		// A gateway of release 0.4.0 had no tethers, and gave the disk's version instead. An upgraded gateway can tether
-		// the disk now, given that version.
-		if err = tethered.tether(ctx, r.ask, d, k); err == nil {
-			err = r.files.storeTethers(d.UUID, tethered)
-		}
 	}
 	if err != nil {
 		return reply, err

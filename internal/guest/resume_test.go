@@ -91,11 +91,13 @@ func TestWhichPausedGuestsAreResumed(t *testing.T) {
 		"paused by a person":   {func(g *pausingGuest) { g.failed = "" }, 0, ""},
 		"another disk's error": {func(g *pausingGuest) { g.failed = "vdb" }, 0, ""},
 		"no site":              {func(g *pausingGuest) { g.refusal = context.DeadlineExceeded }, 0, condition.GuestPaused},
-		"an earlier gateway":   {func(g *pausingGuest) { g.refusal = fault.New(fault.Usage, "upgrade it") }, 0, condition.GuestPaused},
 		"the permit has moved": {func(g *pausingGuest) { g.other.takeOver() }, 0, condition.GuestNotResumed},
 		"tethered too late":    {func(g *pausingGuest) { g.boot("8", hypervisor.Paused) }, 0, condition.GuestNotResumed},
 		"a device":             {func(g *pausingGuest) { g.full = true; g.onDevice(device.Connected) }, rounds, condition.GuestPaused},
 		"a failed device":      {func(g *pausingGuest) { g.onDevice(device.Failed) }, 0, condition.GuestNotResumed},
+		"a stored version in place of a tether": {func(g *pausingGuest) {
+			g.must(g.files.write(tethersFile(webUUID), []byte(`{"process":7,"disks":{"vda ":"UUID 1.1"}}`)))
+		}, 0, condition.GuestNotResumed},
 		"a disk is switched": {func(g *pausingGuest) {
 			g.xml = strings.Replace(g.xml, "<metadata>", `<metadata><move xmlns="urn:tidemark:move:1" stage="switching"/>`, 1)
 		}, 0, condition.GuestPaused},

@@ -87,23 +87,7 @@ func (d directory) read(ctx context.Context) (record.Record, error) {
 func (d directory) ReadAt(ctx context.Context, p []byte, off uint64) error {
 	limited, cancel := context.WithTimeout(ctx, d.site.Timeout)
 	defer cancel()
-	if err := d.site.Client.GuestImage(d.Directory).ReadAt(limited, p, off); fault.CodeOf(err) != fault.Busy {
-		return err
-	}
-
-	// A host of release 0.3.0 lacks the request above, which then fails as Busy. The request below works there. It is
-	// not tried first, because a drill's key may not send it.
-	for piece := range slices.Chunk(p, api.ContentReadMax) {
-		data, err := api.ReadContent(ctx, d, api.ContentRequest{
-			Image:  record.ImageName,
-			Offset: off, Length: uint64(len(piece)),
-		})
-		if err != nil {
-			return err
-		}
-		off += uint64(copy(piece, data))
-	}
-	return nil
+	return d.site.Client.GuestImage(d.Directory).ReadAt(limited, p, off)
 }
 
 // checkPrimary fails unless the directory is a primary that no other site is known to have replaced. replaceable is

@@ -5,13 +5,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path"
 	"strconv"
 	"strings"
 	"time"
 
-	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/device"
 	"tidemark/internal/proto/deviceproto"
@@ -33,8 +33,7 @@ func askGateway(ctx context.Context, socket string, req deviceproto.Request) (de
 // guest has it: a later tether would vouch for whatever has happened in between.
 type tethers struct {
 	Process int `json:"process"`
-	// Disks has the tethered disks, by [domainDisk.key]. The value is empty, unless the gateway was of release 0.4.0: then
-	// it is [deviceproto.Request.Found], for that gateway's successor.
+	// Disks has the tethered disks, by [domainDisk.key]. The stored form has a value for each, which is empty.
 	Disks map[string]string `json:"disks"`
 	// Never is why the paused guest is never resumed.
 	Never string `json:"never,omitempty"`
@@ -70,6 +69,8 @@ func (root localFiles) lastTethers(uuid string) (c tethers) {
 	if json.Unmarshal(text, &c) != nil || c.Disks == nil {
 		return tethers{}
 	}
+	// Releases up to 0.6.0 stored a version as the value of a disk that a gateway could not tether.
+	maps.DeleteFunc(c.Disks, func(_, version string) bool { return version != "" })
 	return c
 }
 
@@ -91,34 +92,11 @@ func (root localFiles) storeTethers(uuid string, c tethers) error {
 	return root.write(tethersFile(uuid), text)
 }
 
-// lacks reports whether a disk still needs a tether. A disk for which only a version is noted does, because its gateway
-// was too old to tether it. A mapped block device needs none, because its mapping serves the same purpose.
+// lacks reports whether a disk still needs a tether. A mapped block device needs none, because its mapping serves the
+// same purpose.
 func (c tethers) lacks(k domainDisk) bool {
-	version, noted := c.Disks[k.key()]
-	return k.Source.Dev == "" && (!noted || version != "")
-}
-
-// tether asks the gateway to tether a disk, and notes the outcome in c.Disks. An empty value there means that the disk
-// is tethered. The disk's entry is removed if the gateway answers that the tether has ended.
-func (c tethers) tether(ctx context.Context, ask askFunc, d domain, k domainDisk) error {
-	req := deviceproto.Request{Verb: deviceproto.Tether, ID: d.UUID, Image: k.image(), Process: c.Process, Found: c.Disks[k.key()]}
-	_, err := ask(ctx, d.label().Gateway, req)
-	switch {
-	case err == nil:
-		c.Disks[k.key()] = ""
-	case fault.CodeOf(err) == deviceproto.Ended:
-		delete(c.Disks, k.key())
-	case fault.CodeOf(err) == fault.Usage && req.Found == "":
-		// A gateway of release 0.4.0 has no tethers, and refuses the request. So note the disk's present version. A
-		// later attempt sends it, as Found, to the newer gateway that replaces this one.
-		req.Verb = deviceproto.Inspect
-		reply, err := ask(ctx, d.label().Gateway, req)
-		if err == nil {
-			c.Disks[k.key()] = reply.Version()
-		}
-		return err
-	}
-	return err
+	_, noted := c.Disks[k.key()]
+	return k.Source.Dev == "" && !noted
 }
 
 // tetherAll tethers each protected disk of the domain that has no tether yet, and notes it in c. It goes on after a
@@ -128,9 +106,12 @@ func (c tethers) tetherAll(ctx context.Context, ask askFunc, d domain) (failures
 		if !c.lacks(k) {
 			continue
 		}
-		if err := c.tether(ctx, ask, d, k); err != nil {
+		req := deviceproto.Request{Verb: deviceproto.Tether, ID: d.UUID, Image: k.image(), Process: c.Process}
+		if _, err := ask(ctx, d.label().Gateway, req); err != nil {
 			failures = errors.Join(failures, fmt.Errorf("%s: %w", k.image(), err))
+			continue
 		}
+		c.Disks[k.key()] = ""
 	}
 	return failures
 }

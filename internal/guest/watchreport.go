@@ -30,7 +30,7 @@ const (
 	reportTimeout = 5 * time.Second
 	// redialInterval is the pause before a site is tried again.
 	redialInterval = 3 * time.Second
-	// deniedInterval is that pause for a site that denies reports, as release 0.4.0 does, and logs each.
+	// deniedInterval is that pause for a site that denies reports, because it logs each.
 	deniedInterval = 5 * time.Minute
 )
 
@@ -142,7 +142,7 @@ func (r *reporter) reportTo(ctx context.Context, site admin.Config, warn func(er
 		}
 		if denied.Swap(false) {
 			refused = time.Now()
-			warn(errors.New("the site takes no reports with this key: restart it with this release"))
+			warn(errors.New("the site takes no reports with this key: it needs the permissions of the role gateway"))
 		}
 		if latest := r.latest.Load(); latest != nil && time.Since(refused) > deniedInterval {
 			sent = latest.send(ctx, nc, sent)

@@ -2,8 +2,8 @@ package guest
 
 import "strings"
 
-// libvirt passes on nothing of the hook but its words, and the hook at a host may be of any release. So this file reads
-// those words, which must not change.
+// libvirt passes on nothing of the hook but its words, so this file reads those words. They must not change, because
+// a command or a watcher may be of another release than the hook.
 
 // notYet is in each refusal of the hook that waiting can end.
 const notYet = "cannot start yet"
