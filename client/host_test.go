@@ -185,3 +185,10 @@ func (s *site) wantMode(name, want string) {
 
 // soonAway has the owner take a client to be away after a time that a test can wait for.
 func soonAway(to *journal.Timeouts) { to.ClientAway = 2 * time.Second }
+
+func TestOwnerLearnsThatAGatewayAdmitsQemu(t *testing.T) {
+	t.Parallel()
+	s := withImage(t)
+	s.host("h", gateway.Config{AdmitsQemu: func() bool { return true }}).connect()
+	s.await("the status names the gateway", func() bool { return len(s.status().AdmitQemu) == 1 })
+}

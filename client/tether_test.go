@@ -9,6 +9,7 @@ import (
 	"runtime"
 	"testing"
 
+	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/gateway"
 	"tidemark/internal/harness/sitetest"
@@ -20,7 +21,9 @@ import (
 )
 
 // dial connects this process to the image n, as a qemu would.
-func (h *host) dial() *nbdclient.Conn {
+func (h *host) dial() *nbdclient.Conn { return h.dialAt(h.client.Exports()) }
+
+func (h *host) dialAt(exports nbd.Exports) *nbdclient.Conn {
 	s := h.site
 	if runtime.GOOS != "linux" {
 		s.t.Skip("only Linux names the process at a socket")
@@ -29,7 +32,7 @@ func (h *host) dial() *nbdclient.Conn {
 	listener, err := new(net.ListenConfig).Listen(s.ctx, "unix", socket)
 	must(s.t, err)
 	ctx, stop := context.WithCancel(s.ctx)
-	server, ended := nbd.New(nbd.Config{Exports: h.client.Exports(), Log: s.Log, HangsUp: true}), make(chan error)
+	server, ended := nbd.New(nbd.Config{Exports: exports, Log: s.Log, HangsUp: true}), make(chan error)
 	go func() { ended <- server.Serve(ctx, listener) }()
 	s.t.Cleanup(func() {
 		h.kill()
@@ -41,21 +44,18 @@ func (h *host) dial() *nbdclient.Conn {
 	return conn
 }
 
-func (h *host) askAsGuest(verb deviceproto.Verb, found string) deviceproto.Reply {
-	return h.askAs(os.Getpid(), verb, found)
-}
-
-func (h *host) askAs(process int, verb deviceproto.Verb, found string) (reply deviceproto.Reply) {
-	text, err := json.Marshal(deviceproto.Request{Verb: verb, ID: "web", Image: directory + "/n", Process: process, Found: found})
+func (h *host) answer(req deviceproto.Request) (reply deviceproto.Reply) {
+	req.ID, req.Image = "web", directory+"/n"
+	text, err := json.Marshal(req)
 	must(h.site.t, err)
 	text, _ = h.client.ServeHelper(h.site.ctx, text)
 	must(h.site.t, json.Unmarshal(text, &reply))
 	return reply
 }
 
-func (h *host) wantAnswer(verb deviceproto.Verb, found string, want fault.Code) {
+func (h *host) wantAnswer(verb deviceproto.Verb, want fault.Code) {
 	h.site.t.Helper()
-	if reply := h.askAsGuest(verb, found); reply.Code != want {
+	if reply := h.answer(deviceproto.Request{Verb: verb, Process: os.Getpid()}); reply.Code != want {
 		h.site.t.Fatalf("%s: %+v, want the code %q", verb, reply, want)
 	}
 }
@@ -89,7 +89,7 @@ func TestGatewayVouchesOnlyForAnUnchangedImage(t *testing.T) {
 		}},
 		"looking at a loss": {want: deviceproto.Ended, event: func(s *site, h *host) {
 			evict(s, h)
-			h.wantAnswer(deviceproto.Vouch, "", deviceproto.Ended)
+			h.wantAnswer(deviceproto.Vouch, deviceproto.Ended)
 			h.connect().wantEIO().disconnect()
 		}},
 		"idle, own write":               {idle: true, event: func(_ *site, h *host) { h.writeAsGuest() }},
@@ -107,16 +107,16 @@ func TestGatewayVouchesOnlyForAnUnchangedImage(t *testing.T) {
 			s := withImage(t)
 			h := s.host("h", gateway.Config{})
 			guest := h.dial()
-			h.wantAnswer(deviceproto.Tether, "", "")
+			h.wantAnswer(deviceproto.Tether, "")
 			if !c.idle {
 				must(t, guest.WriteAt(s.ctx, []byte("a"), 0, true))
 			}
 			h.restart()
-			h.wantAnswer(deviceproto.Vouch, "", "")
+			h.wantAnswer(deviceproto.Vouch, "")
 			c.event(s, h)
-			h.wantAnswer(deviceproto.Vouch, "", c.want)
+			h.wantAnswer(deviceproto.Vouch, c.want)
 			h.restart()
-			h.wantAnswer(deviceproto.Vouch, "", c.want)
+			h.wantAnswer(deviceproto.Vouch, c.want)
 		})
 	}
 }
@@ -125,68 +125,68 @@ func TestTetherLastsFromASessionToItsCleanEnd(t *testing.T) {
 	t.Parallel()
 	s := withImage(t)
 	h := s.host("h", gateway.Config{})
-	h.wantAnswer(deviceproto.Tether, "", deviceproto.Ended)
+	h.wantAnswer(deviceproto.Tether, deviceproto.Ended)
 	guest := h.dial()
 	must(t, guest.WriteAt(s.ctx, []byte("a"), 0, true))
-	h.wantAnswer(deviceproto.Tether, "", "")
-	h.wantAnswer(deviceproto.Tethered, "", "")
+	h.wantAnswer(deviceproto.Tether, "")
+	h.wantAnswer(deviceproto.Tethered, "")
 	must(t, guest.Close(s.ctx))
 	h.awaitLeft()
-	h.wantAnswer(deviceproto.Tethered, "", deviceproto.Ended)
-	h.wantAnswer(deviceproto.Vouch, "", deviceproto.Ended)
+	h.wantAnswer(deviceproto.Tethered, deviceproto.Ended)
+	h.wantAnswer(deviceproto.Vouch, deviceproto.Ended)
 }
 
-func TestTetherIsInheritedFromAnEarlierGateway(t *testing.T) {
-	tier.Medium(t)
+func TestGuestThatMayBePausedGetsNoTether(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct {
-		event func(*site, *host)
-		want  fault.Code
-	}{
-		"untouched":    {event: func(*site, *host) {}},
-		"the guest's":  {event: func(_ *site, h *host) { h.connect().put(0, 'a') }},
-		"another's":    {event: func(s *site, _ *host) { s.writeElsewhere() }, want: deviceproto.Ended},
-		"a namesake's": {event: func(s *site, h *host) { s.replaceImage(); h.connect().put(0, 'a') }, want: deviceproto.Ended},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			s := withImage(t)
-			h := s.host("h", gateway.Config{})
-			found := h.askAsGuest(deviceproto.Inspect, "").Version()
-			c.event(s, h)
-			h.restart()
-			h.wantAnswer(deviceproto.Tether, found, c.want)
-			h.wantAnswer(deviceproto.Vouch, "", c.want)
-		})
+	h := withImage(t).host("h", gateway.Config{})
+	h.dial()
+	req := deviceproto.Request{Verb: deviceproto.Tether, Process: os.Getpid(), Found: "a version"}
+	if reply := h.answer(req); reply.Code != deviceproto.Ended || reply.Level != events.LevelNewest {
+		t.Errorf("the reply is %+v", reply)
 	}
 }
 
-// The parent process stands for the source, and gets its tether by inheritance.
+// parentsExports makes the sessions of this process look like those of its parent.
+type parentsExports struct{ nbd.Exports }
+
+func (e parentsExports) Open(ctx context.Context, name string) (nbd.Device, error) {
+	return e.Exports.Open(parentsContext{ctx}, name)
+}
+
+type parentsContext struct{ context.Context }
+
+func (c parentsContext) Value(key any) any {
+	if value := c.Context.Value(key); value != os.Getpid() {
+		return value
+	}
+	return os.Getppid()
+}
+
+// The parent process stands for the source.
 func TestGuestMigratesWithinOneGateway(t *testing.T) {
 	tier.Medium(t)
 	t.Parallel()
 	s := withImage(t)
 	h := s.host("h", gateway.Config{})
-	found := h.askAsGuest(deviceproto.Inspect, "").Version()
 	source := func(verb deviceproto.Verb, want fault.Code) {
 		t.Helper()
-		if reply := h.askAs(os.Getppid(), verb, found); reply.Code != want {
+		if reply := h.answer(deviceproto.Request{Verb: verb, Process: os.Getppid()}); reply.Code != want {
 			t.Fatalf("%s: %+v, want the code %q", verb, reply, want)
 		}
 	}
-	h.connect().put(0, 'a')
-	h.restart()
+	must(t, h.dialAt(parentsExports{h.client.Exports()}).WriteAt(s.ctx, []byte("a"), 0, true))
 	source(deviceproto.Tether, "")
-	h.wantAnswer(deviceproto.Arrive, "", "")
+	h.restart()
+	h.wantAnswer(deviceproto.Arrive, "")
 	if h.dial().WriteAt(s.ctx, []byte("b"), 0, true) == nil {
 		t.Fatal("a process writes that came after the announcement")
 	}
-	h.wantAnswer(deviceproto.Arrive, "", "")
+	h.wantAnswer(deviceproto.Arrive, "")
 	h.restart()
 	source(deviceproto.Vouch, "")
 	h.writeAsGuest()
 	source(deviceproto.Vouch, deviceproto.Ended)
-	h.wantAnswer(deviceproto.Tether, "", "")
+	h.wantAnswer(deviceproto.Tether, "")
 	h.restart()
-	h.wantAnswer(deviceproto.Vouch, "", "")
+	h.wantAnswer(deviceproto.Vouch, "")
 }

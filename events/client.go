@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// The fields about clients follow an entry's other fields, where older releases skip them:
+// The fields about clients follow an entry's other fields, where a reader may skip them:
 //
 //	…, part's index, part's count, client, number, unanswered, refused[, notice]
 
@@ -76,7 +76,7 @@ const (
 )
 
 // Notice is a change in the state that a directory stores about its clients. Its entry is either a [Flushed], which
-// changes nothing for an older release, or the start of the operation that the notice belongs to.
+// changes nothing else, or the start of the operation that the notice belongs to.
 type Notice struct {
 	What     NoticeKind   `json:"what"`
 	Client   ClientID     `json:"client,omitzero"`

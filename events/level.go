@@ -16,4 +16,6 @@ const (
 const (
 	// LevelPasses sends and checks passes, and reads another site's journal through its host; see [PairingKeys].
 	LevelPasses Level = 1
+	// LevelQemuReports takes a gateway's report that the qemus of guests can use its TCP listener.
+	LevelQemuReports Level = 1
 )

@@ -28,7 +28,7 @@ type Request struct {
 	Image    string `json:"image"` // POOL/DIR/IMAGE, or POOL/DIR/IMAGE@SNAPSHOT, which is always read-only
 	ReadOnly bool   `json:"read_only,omitempty"`
 	// Wanted is the image that the name must mean. Map fails with exists if another is mapped under the name, and with
-	// split_brain if the gateway finds another. A `map serve` of release 0.3.0 ignores it, and reports no [Device.UUID].
+	// split_brain if the gateway finds another.
 	Wanted deviceproto.Wanted `json:"wanted,omitzero"`
 	// Additional asks for a new device even if the image has one. The gateway refuses a second writer, unless the image is
 	// shared.
@@ -79,7 +79,7 @@ const (
 type HeldError struct {
 	Message string `json:"message"`
 	// Client and Name are the writer's id and name, as in `tidemark client list`. A gateway's name is its --name. Both are
-	// empty if the writer is connected directly to the owner's NBD server, or if the owner is of release 0.2.0.
+	// empty if the writer is connected directly to the owner's NBD server.
 	Client string `json:"client,omitempty"`
 	Name   string `json:"name,omitempty"`
 }

@@ -124,7 +124,7 @@ func (h *helper) start(ctx, wanted context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := r.Wanted.Check(r.Image, reply.Identity); err != nil { // a gateway of release 0.3.0 has not checked that
+	if err := r.Wanted.Check(r.Image, reply.Identity); err != nil { // a device on another image would do harm
 		return err
 	}
 

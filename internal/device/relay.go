@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/nbd/nbdclient"
@@ -37,6 +38,7 @@ var errNoGateway = errors.New("no gateway answers")
 // ask then also returns the connection, which from now on carries the device's NBD requests. In all other cases, the
 // connection is nil.
 func ask(ctx context.Context, socket string, req deviceproto.Request) (reply deviceproto.Reply, _ net.Conn, _ error) {
+	req.Level = events.LevelNewest
 	question, _ := json.Marshal(req) // plain data always encode
 	text, conn, err := nbdclient.Private(ctx, "unix", socket, question)
 	_, refused := errors.AsType[*nbdclient.RefusedError](err)
@@ -44,7 +46,7 @@ func ask(ctx context.Context, socket string, req deviceproto.Request) (reply dev
 	case refused && req.Verb == deviceproto.Resume:
 		return reply, nil, fault.New(fault.NotReady, "%s: %w", socket, err)
 	case refused:
-		return reply, nil, fault.New(fault.Denied, "%s is not the socket of a gateway, or that is too old or too busy for devices: %w", socket, err)
+		return reply, nil, fault.New(fault.Denied, "%s is not the socket of a gateway, or that is too busy for devices: %w", socket, err)
 	case errors.Is(err, fs.ErrPermission):
 		return reply, nil, fault.New(fault.Denied, "%w", err)
 	case err != nil:

@@ -91,7 +91,7 @@ func readRecords(folder, image string) (all []*record, _ error) {
 		case json.Unmarshal(text, r) != nil || r.ID != id: // not a record, or one that a power cut has torn
 		case image == "" || r.Image == image:
 			r.Folder = folder          // another container may see it elsewhere
-			r.UUID = r.Identity.UUID() // a helper of release 0.3.0 does not record it
+			r.UUID = r.Identity.UUID() // a record that release 0.3.0 has stored lacks it
 			r.observe()
 			all = append(all, r)
 		}

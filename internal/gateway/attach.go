@@ -86,7 +86,7 @@ func (l *link) runConn(ctx context.Context) error {
 	attached := &l.paths[l.route.site].attached
 	attached.Store(uint32(reply.State.Seen.Tag()))
 	defer attached.Store(0)
-	go l.keepReporting(ctx, l.route, conn.Done())
+	go l.keepReporting(ctx, l.route, reply.Level, conn.Done())
 	go l.watchOwner(ctx, l.route, conn.Done())
 	err = l.receive(conn)
 	if errors.Is(err, transport.ErrSilent) {
@@ -227,7 +227,7 @@ func (l *link) attach(
 		})
 		return err
 	})
-	return conn, reply, doubtSplitBrain(answered, c.nc, err)
+	return conn, reply, err
 }
 
 // reconcile compares the owner's reply to an attach with what the client has written. At a gateway, it records a loss

@@ -35,7 +35,7 @@ func (c *Client) ServeHelper(ctx context.Context, request []byte) ([]byte, nbd.D
 	var reply deviceproto.Reply
 	s, err := c.serveHelper(ctx, request, &reply)
 	if s != nil {
-		return asJSON(s.reply)(nil), s
+		return encodeReply(s.reply), s
 	}
 	if err != nil {
 		reply.Code = fault.CodeOf(err)
@@ -47,7 +47,13 @@ func (c *Client) ServeHelper(ctx context.Context, request []byte) ([]byte, nbd.D
 	if taken, ok := errors.AsType[*takenError](err); ok {
 		reply.Writer = &taken.by
 	}
-	return asJSON(reply)(nil), nil
+	return encodeReply(reply), nil
+}
+
+// encodeReply returns the JSON of a reply, with this gateway's level.
+func encodeReply(reply deviceproto.Reply) []byte {
+	reply.Level = events.LevelNewest
+	return asJSON(reply)(nil)
 }
 
 // serveHelper executes a JSON request of package deviceproto, such as a block device's helper process sends. The verbs
@@ -287,10 +293,7 @@ func (l *link) beginMapping(ctx context.Context, m *mapping, image *Image, opene
 
 		m.Image = opened.Description
 		m.Shared = opened.Shared
-		// Base is the version of the content that the device finds. Use an upper bound unless the owner has reported it.
-		m.Base = max(h.since, l.state.Seen)
-		m.BaseIsBound = true
-		if opened.Content != nil {
+		if opened.Content != nil { // only a read-only device of an image has it
 			l.adoptContent(m, *opened.Content)
 		}
 		l.state.Mapped = append(l.state.Mapped, m)

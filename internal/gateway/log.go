@@ -419,7 +419,7 @@ func (l *frontLog) writeSpare(s linkState) error {
 // file may have a record. readSpare returns the newer valid record, or a zero record if there is none.
 func readSpare(fsys vfs.FS, dir string) (newer spareRecord, err error) {
 	file, err := vfs.ReadWhole(fsys, filepath.Join(dir, spareFile))
-	if errors.Is(err, fs.ErrNotExist) { // a log of release 0.2.0
+	if errors.Is(err, fs.ErrNotExist) { // a log that release 0.2.0 has stored has none
 		return newer, nil
 	}
 	secondHalf := file[min(len(file), spareHalfBytes):]

@@ -29,12 +29,10 @@ type mapping struct {
 	ReadOnly bool                    `json:"read_only,omitempty"`
 	Shared   bool                    `json:"shared,omitempty"`
 	// Base is the newest version of the content that a read-only device has found. Reading a later one ends the mapping.
-	Base events.Position `json:"base,omitzero"`
-	// BaseIsBound is set while Base is only an upper bound. An owner of release 0.2.0 does not report the content's version.
-	BaseIsBound bool   `json:"base_is_bound,omitempty"`
-	Ended       string `json:"ended,omitempty"` // why it cannot continue
-	HoldFailed  bool   `json:"hold_failed,omitempty"`
-	Process     int    `json:"process,omitempty"` // set in a tether; see tether.go
+	Base       events.Position `json:"base,omitzero"`
+	Ended      string          `json:"ended,omitempty"` // why it cannot continue
+	HoldFailed bool            `json:"hold_failed,omitempty"`
+	Process    int             `json:"process,omitempty"` // set in a tether; see tether.go
 	// Destinations are the processes to which the guest of a tether may be migrating.
 	Destinations []int `json:"destinations,omitempty"`
 
@@ -170,23 +168,16 @@ func (l *link) followImage(m *mapping, now clientproto.Opened) {
 		l.save()
 	}
 
-	switch {
-	case !m.watchesContent() || now.Content == nil: // there is nothing to compare
-	case m.BaseIsBound && *now.Content <= m.Base:
-		// m.Base was only an upper bound, because an owner of release 0.2.0 reports no version. This one is exact.
-		l.adoptContent(m, *now.Content)
-		l.save()
-	case *now.Content != m.Base:
+	if m.watchesContent() && now.Content != nil && *now.Content != m.Base {
 		l.failMapping(m, reasonChanged)
 	}
 }
 
-// adoptContent records the exact version of the content that a mapped device relies on. The version also counts as a
+// adoptContent records the version of the content that a mapped device relies on. The version also counts as a
 // position that the client has seen, so that the link notices if it reconnects to an owner whose history lacks that
 // version.
 func (l *link) adoptContent(m *mapping, version events.Position) {
 	m.Base = version
-	m.BaseIsBound = false
 	l.state.Seen = max(l.state.Seen, version)
 }
 

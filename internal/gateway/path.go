@@ -91,7 +91,7 @@ func (p *path) search(ctx context.Context, name events.DirectoryName, id events.
 		tag, err := p.ownerThrough(ctx, nc, name, id)
 		deciding.Lock()
 		defer deciding.Unlock()
-		if err == nil && p.givesWay(ctx, nc, tag, name, id) && ctx.Err() == nil {
+		if err == nil && p.givesWay(ctx, tag, name, id) && ctx.Err() == nil {
 			p.logger.Info("the directory is reached through another node", "directory", name.String(), "node", nc.ConnectedServerName())
 			p.detour.Store(d)
 			p.switched.Notify()
@@ -112,13 +112,13 @@ func (p *path) search(ctx context.Context, name events.DirectoryName, id events.
 	probing.Wait()
 }
 
-// givesWay reports whether the link should switch from its present node to the node of the connection other, through
-// which an owner with the given tag has answered. It probes the present node, and returns true if no owner, or only an
-// owner with an older tag, answers there.
+// givesWay reports whether the link should switch from its present node to another node, through which an owner with
+// the given tag has answered. It probes the present node, and returns true if no owner, or only an owner with an older
+// tag, answers there.
 //
 // The present node is probed after the other node. An owner that has only just opened the directory answers through all
 // nodes, so an earlier probe could make the present node look worse than it is.
-func (p *path) givesWay(ctx context.Context, other *nats.Conn, tag events.Tag, name events.DirectoryName, id events.DirectoryID) bool {
+func (p *path) givesWay(ctx context.Context, tag events.Tag, name events.DirectoryName, id events.DirectoryID) bool {
 	c, err := p.channel()
 	if err != nil {
 		return true
@@ -133,8 +133,6 @@ func (p *path) givesWay(ctx context.Context, other *nats.Conn, tag events.Tag, n
 		return tag > attached
 	case err != nil:
 		return true
-	case ownTag == 0 || tag == 0: // an owner of release 0.2.0 does not tell its tag
-		return !hasQuorum(ctx, c.nc) && hasQuorum(ctx, other)
 	}
 	return tag > ownTag
 }
@@ -149,7 +147,7 @@ func (p *path) reaches(ctx context.Context, name events.DirectoryName, id events
 	return err == nil
 }
 
-// ownerThrough returns the tag of the owner that answers through a connection, or zero if the owner does not tell it.
+// ownerThrough returns the tag of the owner that answers through a connection.
 func (s *site) ownerThrough(ctx context.Context, nc *nats.Conn, name events.DirectoryName, id events.DirectoryID) (events.Tag, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -158,9 +156,6 @@ func (s *site) ownerThrough(ctx context.Context, nc *nats.Conn, name events.Dire
 		reply, err = api.ClientAttach.Call(ctx, owner, api.AttachRequest{Probe: true, NeedsLease: true})
 		return err
 	})
-	if fault.CodeOf(err) == fault.Usage { // release 0.2.0 rejects probes
-		return 0, nil
-	}
 	return reply.State.Seen.Tag(), err
 }
 

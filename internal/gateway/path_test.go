@@ -11,7 +11,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -60,53 +59,9 @@ func TestSlowProbeDoesNotMoveAnAttachedLink(t *testing.T) {
 			timeout = time.Millisecond
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
-		if moves := p.givesWay(ctx, nc, c.other, events.DirectoryName{}, c.owner); moves != c.moves {
+		if moves := p.givesWay(ctx, c.other, events.DirectoryName{}, c.owner); moves != c.moves {
 			t.Errorf("%+v: the link moves: %v", c, moves)
 		}
 		cancel()
-	}
-}
-
-// policyWith answers the probes of a quorum.
-func policyWith(quorum bool) rpc.Handler {
-	return api.DirectoryResolve.Handle(func(context.Context, events.DirectoryName) (api.Directory, error) {
-		return api.Directory{NoQuorum: !quorum}, nil
-	})
-}
-
-func TestSplitBrainInAClusterNeedsAQuorum(t *testing.T) {
-	tier.Medium(t)
-	t.Parallel()
-	expect := func(where string, nc *nats.Conn, want fault.Code) {
-		t.Helper()
-		if err := doubtSplitBrain(t.Context(), nc, fault.New(fault.SplitBrain, "diverged")); fault.CodeOf(err) != want {
-			t.Errorf("%s: %v, want %s", where, err, want)
-		}
-	}
-	expect("at a single server", sitetest.Start(t, "west").Bus.Conn(), fault.SplitBrain)
-	node := sitetest.StartCluster(t, "east", 3)[0].Bus.Conn()
-	expect("without a policy service", node, fault.NoQuorum)
-	serveAt(t, node, policyWith(true))
-	expect("with a quorum", node, fault.SplitBrain)
-}
-
-func TestQuorumDecidesIfAnOwnerTellsNoTag(t *testing.T) {
-	t.Parallel()
-	node := func(quorum bool) *nats.Conn {
-		nc := sitetest.Start(t, "east").Bus.Conn()
-		serveAt(t, nc, policyWith(quorum), ownerOf("tagged", 10, nil), ownerOf("untagged", 0, fault.New(fault.Usage, "a client has an id")))
-		return nc
-	}
-	isolated, majority := node(false), node(true)
-	for _, c := range []struct {
-		owner events.DirectoryID
-		other events.Tag
-	}{{"tagged", 0}, {"untagged", 0}, {"untagged", 10}} {
-		moves := func(from, to *nats.Conn) bool {
-			return pathThrough(from).givesWay(t.Context(), to, c.other, events.DirectoryName{}, c.owner)
-		}
-		if out, in, within := moves(isolated, majority), moves(majority, isolated), moves(majority, majority); !out || in || within {
-			t.Errorf("%+v: the link moves to the majority: %v, from it: %v, within it: %v", c, out, in, within)
-		}
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"tidemark/internal/base/fault"
+	"tidemark/events"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
@@ -14,33 +14,23 @@ import (
 // keepReporting tells the directory's owner which other sites the client cannot connect to, and which images have lost
 // acknowledged writes. It sends a new report at each change. It returns when the channel ended is closed, which happens
 // when the connection to that owner ends. The owner shows the reports in its status. Otherwise an unusable site would
-// be noticed only at a fail-over, and a loss only by a guest.
-func (l *link) keepReporting(ctx context.Context, at route, ended <-chan struct{}) {
+// be noticed only at a fail-over, and a loss only by a guest. owner is the owner's level.
+func (l *link) keepReporting(ctx context.Context, at route, owner events.Level, ended <-chan struct{}) {
 	var reported api.SiteReport // the last report sent; an empty report need not be sent on a new connection
-	oneSite := len(l.sites) == 1
-	admitsQemu := l.admitsQemu != nil && l.admitsQemu()
+	admitsQemu := owner >= events.LevelQemuReports && l.admitsQemu != nil && l.admitsQemu()
 	for !wait.Fired(ended) {
 		sitesChanged := l.refusalsChanged.Watch()
 		losses, lossesChanged := l.watchLosses()
 		current := api.SiteReport{
-			Client: l.hello.Client, Incarnation: l.hello.Incarnation, Refused: l.refusedSites(at), Losses: losses, OneSite: oneSite,
-			AdmitsQemu: admitsQemu,
+			Client: l.hello.Client, Incarnation: l.hello.Incarnation, Refused: l.refusedSites(at), Losses: losses,
+			OneSite: len(l.sites) == 1, AdmitsQemu: admitsQemu,
 		}
 		upToDate := slices.Equal(current.Refused, reported.Refused) &&
 			slices.Equal(current.Losses, reported.Losses) &&
 			current.OneSite == reported.OneSite &&
 			current.AdmitsQemu == reported.AdmitsQemu
 		if !upToDate {
-			switch err := l.report(ctx, at, current); {
-			case admitsQemu && fault.CodeOf(err) == fault.Usage: // release 0.6.0 takes a report only without AdmitsQemu
-				admitsQemu = false
-				continue
-			case oneSite && fault.CodeOf(err) == fault.Usage: // release 0.3.0 takes a report only without OneSite
-				oneSite = false
-				continue
-			case fault.CodeOf(err) == fault.Usage: // release 0.2.0 takes no reports
-				return
-			case err != nil && wait.Sleep(ctx, diagnoseInterval):
+			if err := l.report(ctx, at, current); err != nil && wait.Sleep(ctx, diagnoseInterval) {
 				continue
 			}
 			reported = current

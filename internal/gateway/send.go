@@ -314,7 +314,7 @@ func (l *link) queueRecovered() {
 		l.renumber(holds, renumber)
 	}
 
-	recovery := clientproto.Recovery{Yields: true, Freezes: l.freezer != nil}
+	recovery := clientproto.Recovery{Level: events.LevelNewest, Yields: true, Freezes: l.freezer != nil}
 	for _, h := range holds {
 		recovery.Open = append(recovery.Open, h.Subject)
 		for object, version := range h.seen {

@@ -61,7 +61,7 @@ func (s *site) callOwner(
 		return err
 	}
 	if err = call(api.ToHost(nc, *id)); rpc.IsNoResponder(err) {
-		return fault.New(fault.NotReady, "no node has %s open, or its version serves no gateways", name)
+		return fault.New(fault.NotReady, "no node has %s open", name)
 	}
 	return err
 }
@@ -109,8 +109,8 @@ type candidate struct {
 	url        string
 	err        error // why the site cannot be served
 	state      api.AttachState
-	promotions []events.Tag // nil from release 0.2.0
-	served     bool         // the client has served this history before
+	promotions []events.Tag
+	served     bool // the client has served this history before
 	// lastCommon is the last position that both the site and the client have, or zero if the site has all that the client
 	// has seen.
 	lastCommon events.Position
@@ -122,11 +122,11 @@ type candidate struct {
 // is so if both have the same history, the candidate's promotion is later, and the candidate's past includes the other
 // primary's promotion.
 func (c candidate) supersedes(other api.AttachState) bool {
-	if c.state.History != other.History || c.state.Promotion <= other.Promotion {
+	if c.state.History != other.History || c.state.Promotion <= other.Promotion || len(c.promotions) == 0 {
 		return false
 	}
 	// A copy cannot list the promotions before its oldest tag.
-	return len(c.promotions) == 0 || other.Promotion < c.promotions[0] || slices.Contains(c.promotions, other.Promotion)
+	return other.Promotion < c.promotions[0] || slices.Contains(c.promotions, other.Promotion)
 }
 
 // beats reports whether the client may serve the directory from the candidate site, although the site other is primary
@@ -221,7 +221,7 @@ func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.At
 	}
 
 	all := l.probeAll(ctx, func(ctx context.Context, site int) candidate {
-		c := l.probe(ctx, site, name, req, served)
+		c := l.probe(ctx, site, name, served)
 		if hasLog {
 			c.served = c.state.History == req.State.History
 		}
@@ -275,14 +275,11 @@ func (l *link) probeAll(ctx context.Context, probe func(ctx context.Context, sit
 // probe asks a site whether a directory is primary there, and with which history. served has the client's last state in
 // each history that it has served under that name. The result's err is nil if the client may use the site. A site that
 // lacks what the client has served is refused, unless it was promoted over the primary that the client used.
-func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, req api.AttachRequest, served histories) candidate {
+func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, served histories) candidate {
 	at := route{site: site}
 	query := func(s api.AttachState) (api.AttachReply, error) {
 		_, reply, err := l.attach(ctx, &at, name, api.AttachRequest{Probe: true, State: s})
-		if fault.CodeOf(err) != fault.Usage {
-			return reply, err
-		}
-		return l.probeByAttach(ctx, &at, name, req, s) // release 0.2.0 rejects probes
+		return reply, err
 	}
 
 	// First ask which history the site has.
@@ -303,7 +300,7 @@ func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, r
 	switch {
 	case fault.CodeOf(err) != fault.SplitBrain:
 		c.err = err
-	case c.promotions == nil || !c.supersedes(last.AttachState):
+	case !c.supersedes(last.AttachState):
 		c.err = fault.New(fault.SplitBrain, "%s at %s is older than what this client has served (position %v), "+
 			"as after a fail-over or a restored backup; to serve it anyway, run `%s`",
 			name, c.url, last.Seen, l.forgetCommand(name))

@@ -66,10 +66,10 @@ func (c *Client) tether(ctx context.Context, name events.ImageName, req devicepr
 	if req.Process <= 0 || name.Snapshot != "" {
 		return fault.New(fault.Usage, "a tether needs a process and an image")
 	}
-	// The process needs an open session as proof that it uses the image, unless req.Found offers another proof. Without
-	// either, refuse before opening the image: each open adds to the journal, and the caller keeps asking.
+	// The process needs an open session as proof that it uses the image. Without one, refuse before opening the image:
+	// each open adds to the journal, and the caller keeps asking.
 	l, err := c.mappedLink(name.DirectoryName)
-	if req.Found == "" && (err != nil || !l.hasSession(req.Process, name.Image)) {
+	if err != nil || !l.hasSession(req.Process, name.Image) || req.Found != "" {
 		return errNotTethered
 	}
 
@@ -94,8 +94,7 @@ func (c *Client) tether(ctx context.Context, name events.ImageName, req devicepr
 
 // beginTether records a tether, which keeps an image open for a guest's process, unless the process has one already.
 // opened is the owner's current description of the image. beginTether needs proof that the image is as the process has
-// left it. Normally the proof is a session that the process has open. For a guest that started under an older gateway,
-// [link.inheritsTether] decides.
+// left it. The proof is a session that the process has open.
 func (l *link) beginTether(h *hold, opened clientproto.Opened, req deviceproto.Request) error {
 	l.mu.Lock()
 	defer l.unlock()
@@ -106,21 +105,13 @@ func (l *link) beginTether(h *hold, opened clientproto.Opened, req deviceproto.R
 		return nil
 	}
 	hasLoss := l.losses.Has(loss.Image{History: l.state.History, ID: h.Image})
-	// There is no proof if the image has lost writes, if the owner does not report the content's version, or if the right
-	// to write was handed over, so that another client may have written.
-	if hasLoss || opened.Content == nil || h.handedOverAt != 0 {
-		return errNotTethered
-	}
-
 	session := h.sessionOf(req.Process)
-	proven := session != nil
-	writes := session != nil && session.wrote && h.mode >= events.Writing
-	if req.Found != "" && !writes {
-		proven, writes = l.inheritsTether(h, opened, req.Found)
-	}
-	if !proven {
+	// A session is no proof if the image has lost writes, or if the right to write was handed over, so that another client
+	// may have written.
+	if session == nil || hasLoss || h.handedOverAt != 0 || opened.Content == nil {
 		return errNotTethered
 	}
+	writes := session.wrote && h.mode >= events.Writing
 
 	// End the tether of the guest's former process, whose id may have passed to another program.
 	if former := l.findTether(func(m *mapping) bool { return m.hold == h && m.ID == req.ID }); former != nil {

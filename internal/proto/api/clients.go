@@ -43,12 +43,11 @@ type AttachRequest struct {
 	// Committed is the number up to which the client's requests were safe. The client cannot replay requests up to Floor.
 	Committed uint64 `json:"committed"`
 	Floor     uint64 `json:"floor"`
-	// Probe requests only the reply's State, Common and Promotions, and changes nothing. A probe names no client, so
-	// release 0.2.0 rejects it as invalid.
+	// Probe requests only the reply's State, Common and Promotions, and changes nothing. A probe names no client.
 	Probe bool `json:"probe,omitempty"`
-	// NeedsLease has an owner refuse a probe while its lease has lapsed. Release 0.3.0 ignores it.
+	// NeedsLease has an owner refuse a probe while its lease has lapsed.
 	NeedsLease bool `json:"needs_lease,omitempty"`
-	// Report makes the request only a report, whose other fields and reply are empty. Release 0.2.0 rejects it as invalid.
+	// Report makes the request only a report, whose other fields and reply are empty.
 	Report *SiteReport `json:"report,omitempty"`
 }
 
@@ -85,6 +84,8 @@ type AttachReply struct {
 	Undisputed bool `json:"undisputed,omitempty"`
 	// Awaited is set while guests should not start on this primary. Only a probe gets it.
 	Awaited AwaitedPeers `json:"awaited,omitzero"`
+	// Level is the owner's. The client announces its own in [clientproto.Recovery].
+	Level events.Level `json:"level,omitempty"`
 }
 
 // AwaitedPeers are the sites that may have taken a directory over while its site was down for long.
@@ -137,7 +138,7 @@ type KnownClient struct {
 	// Losses are the images of its [SiteReport] that no operator has cleared since.
 	Losses []string `json:"losses,omitempty"`
 	// Superseded are those of EvictedFrom and Losses that another writer has now, as when their guest was started on
-	// another host. Releases up to 0.4.0 send none.
+	// another host.
 	Superseded []string `json:"superseded,omitempty"`
 }
 

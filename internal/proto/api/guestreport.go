@@ -45,7 +45,7 @@ type GuestReport struct {
 	RunningSeconds float64        `json:"running_seconds,omitempty"`
 	Unprotected    string         `json:"unprotected_disks,omitempty"`
 	Troubles       []GuestTrouble `json:"troubles,omitempty"`
-	// Releases up to 0.5.0 send none of these. Exposed is set while a restart of its gateway would give the guest I/O errors.
+	// Exposed is set while a restart of its gateway would give the guest I/O errors.
 	Stopped bool         `json:"stopped,omitempty"`
 	Exposed bool         `json:"exposed,omitempty"`
 	Gateway GatewayPlace `json:"gateway,omitzero"`
@@ -74,7 +74,7 @@ type GuestTrouble struct {
 	Detail    string `json:"detail,omitempty"`
 }
 
-// GuestStatus is what a site knows of a directory's guest. Releases up to 0.4.0 send none.
+// GuestStatus is what a site knows of a directory's guest.
 type GuestStatus struct {
 	// GuestHolder is about the host that may run the guest.
 	GuestHolder

@@ -37,7 +37,7 @@ type Name struct {
 	Snapshot string `json:"snapshot,omitempty"`
 }
 
-// LookupRequest asks for the named image or, without a name, for the call's subject. Release 0.2.0 ignores the options.
+// LookupRequest asks for the named image or, without a name, for the call's subject.
 type LookupRequest struct {
 	Name
 	Content bool `json:"content,omitempty"` // also return [Opened.Content], which is costly for a large image
@@ -56,7 +56,7 @@ type Description struct {
 }
 
 // Opened describes what a client has just opened. Its fields are not in [Description] because clients send that back,
-// and older owners reject unknown fields.
+// and an owner rejects fields that it does not know.
 type Opened struct {
 	Description
 	Shared  bool            `json:"shared,omitempty"`
@@ -96,10 +96,12 @@ type Recovery struct {
 	Open []clienttable.Subject `json:"open"`
 	// Read lists what it has read from the lost part of a history.
 	Read []Seen `json:"read,omitempty"`
-	// Yields is set if it supports hand-overs. Release 0.2.0 would continue to read after another client has written.
+	// Yields is set by every client, because an owner of release 0.6.0 otherwise ends the holds that were handed over.
 	Yields bool `json:"yields,omitempty"`
-	// Freezes is set if it takes a [Freeze]. Programs do not, and release 0.2.0 would end the connection.
+	// Freezes is set if it takes a [Freeze]. Programs do not.
 	Freezes bool `json:"freezes,omitempty"`
+	// Level is the client's. It is here, because an owner refuses unknown fields in the request to attach.
+	Level events.Level `json:"level,omitempty"`
 }
 
 // Seen is the newest version of an object that a client has read.

@@ -36,7 +36,8 @@ import (
 	"tidemark/internal/proto/clienttable"
 )
 
-// Protocol is the version of this protocol. An owner rejects a client with another version.
+// Protocol is the version of this protocol. An owner rejects a client with another version, so additions
+// wait for an [events.Level] instead.
 const Protocol = 1
 
 // The kinds of frames.

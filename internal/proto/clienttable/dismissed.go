@@ -48,7 +48,7 @@ func (t *Table) dismiss(c *Client) {
 
 // readmit drops the dismissal records of a client that has just joined. If the client continues exactly where it was
 // dismissed, with the same sequence of requests (Line) and the same last request, it first gets back the outcomes of
-// its refused requests. An owner of an older release may let a client continue at a different request.
+// its refused requests. A stored journal may have a client that continues at a different request.
 func (t *Table) readmit(c *Client) {
 	if d, found := t.FindDismissed(c.ID, c.Line); found && d.Last == c.Last {
 		c.Outcomes = slices.Clone(d.Refusals)

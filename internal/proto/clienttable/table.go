@@ -27,8 +27,7 @@ type Table struct {
 	Orphans  []events.ImageID                   `json:"orphans,omitempty"`
 	// Cleared has the position of the last [events.ImageCleared] of each image.
 	Cleared map[events.ImageID]events.Position `json:"cleared,omitempty"`
-	// Dismissed are the latest clients that the owner has removed, oldest first. A copy that an older release maintained
-	// may lack some.
+	// Dismissed are the latest clients that the owner has removed, oldest first. A stored table may lack some.
 	Dismissed []Dismissed `json:"dismissed,omitempty"`
 }
 
@@ -55,7 +54,7 @@ type Client struct {
 	Reason    string          `json:"reason,omitempty"`
 	Refused   uint64          `json:"refused,omitempty"` // requests
 	// EvictedFrom has the version of its eviction from each image. An element lasts until the client opens that image
-	// again, or an operator clears the image. It only informs, so a copy that an older release maintained may lack it.
+	// again, or an operator clears the image. It only informs, so a stored table may lack it.
 	EvictedFrom map[events.ImageID]events.Position `json:"evicted_from,omitempty"`
 }
 
@@ -178,8 +177,7 @@ func Concerns(e *events.Entry) bool {
 }
 
 // Fold updates the table with the journal entry e, which is at the given position. An entry about an unknown client is
-// ignored, because a copy that an older release maintained for a while has missed the entries with which clients
-// joined.
+// ignored, because a stored table may have missed the entries with which clients joined.
 func (t *Table) Fold(e *events.Entry, position events.Position) {
 	c := t.Clients[e.Request.Client]
 	version := cmp.Or(e.Version, position) // a replay keeps its old version

@@ -4,6 +4,7 @@
 //
 // The gateway ends such a session whenever the reply would now be different, so a helper learns of a new size or a
 // failure by resuming. Helpers keep running through upgrades of the gateway: only add to these messages.
+// Both sides skip unknown fields, and each announces its [events.Level].
 package deviceproto
 
 import (
@@ -26,13 +27,12 @@ const (
 	Resume Verb = "resume"
 	// Unmap flushes and ends a mapping. It succeeds if there is none. [Ended] means that only the flush has failed.
 	Unmap Verb = "unmap"
-	// Inspect returns an image's identity and content, and needs no mapping. A gateway of release 0.3.0 refuses it.
+	// Inspect returns an image's identity and content, and needs no mapping.
 	Inspect Verb = "inspect"
-	// Peers returns what the primary of an image awaits, and needs no mapping. A gateway of release 0.4.0 refuses it.
+	// Peers returns what the primary of an image awaits, and needs no mapping.
 	Peers Verb = "peers"
 	// Tether keeps an image open for a process that has an NBD session on it, until that process closes it or ends. The ID
-	// is the guest's. A gateway of release 0.4.0 refuses it.
-	// Releases have fixed the spelling of this verb and of [Tethered].
+	// is the guest's. Releases have fixed the spelling of this verb and of [Tethered].
 	Tether Verb = "claim"
 	// Vouch succeeds if a tethered image is served, and is as its process has left it. It fails with [Ended] if that can
 	// never be known again. Without a process it asks only whether a mapped image is served.
@@ -45,7 +45,7 @@ const (
 	// Separate keeps a gateway out of its site's process until its next start. While the gateway is leaving, the request
 	// fails with NotReady, or its connection ends. A gateway that never runs there refuses it.
 	Separate Verb = "separate"
-	// Locate returns in which process the gateway runs. A gateway of release 0.5.0 refuses it.
+	// Locate returns in which process the gateway runs.
 	Locate Verb = "locate"
 )
 
@@ -61,17 +61,20 @@ type Request struct {
 	ID       string `json:"id"`    // of the mapping; the helper chooses it at random
 	Image    string `json:"image"` // the name under which it is mapped
 	ReadOnly bool   `json:"read_only,omitempty"`
-	// Wanted is the image that a Map must find. A gateway of release 0.3.0 ignores it.
+	// Wanted is the image that a Map must find.
 	Wanted Wanted `json:"wanted,omitzero"`
 	// Failed is set in the Unmap of a device that has returned errors since its mapping ended. A loss of that image then
 	// counts as reported.
 	Failed *Identity `json:"failed,omitempty"`
 	// Process is the guest's, in a Tether, a Tethered or a Vouch.
 	Process int `json:"process,omitempty"`
-	// Found is set in a Tether that a gateway of release 0.4.0 had refused. It is the [Reply.Version] of that moment.
+	// Found is set by a watcher of release 0.6.0 in a Tether for a guest that may be paused. A gateway refuses that,
+	// because the guest's session may have reconnected to other content.
 	Found string `json:"found,omitempty"`
 	// Guest names the guest that needs a Separate.
 	Guest string `json:"guest,omitempty"`
+	// Level is the sender's.
+	Level events.Level `json:"level,omitempty"`
 }
 
 // Identity identifies an image. Its name can pass to another.
@@ -119,7 +122,7 @@ type Reply struct {
 	NewName  string   `json:"new_name,omitempty"` // set if the image was renamed while it was mapped
 	// Content answers [Inspect]. It changes with each write, rollback or restore.
 	Content events.Position `json:"content,omitzero"`
-	// Timeline answers [Inspect]. It changes when the image may have gone back in time. Release 0.4.0 has none.
+	// Timeline answers [Inspect]. It changes when the image may have gone back in time.
 	Timeline string `json:"timeline,omitempty"`
 	// Awaited answers [Peers].
 	Awaited *Awaited `json:"awaited,omitempty"`
@@ -130,6 +133,8 @@ type Reply struct {
 	// InSite and Apart answer [Locate]. Apart is why the gateway runs in its own process.
 	InSite bool   `json:"in_site,omitempty"`
 	Apart  string `json:"apart,omitempty"`
+	// Level is the gateway's.
+	Level events.Level `json:"level,omitempty"`
 
 	Code    fault.Code `json:"code,omitempty"` // set if the request has failed
 	Message string     `json:"message,omitempty"`

@@ -230,6 +230,7 @@ func (srv *Server) attach(ctx context.Context, req api.AttachRequest) (api.Attac
 	if mayBeReplaced(req, err, srv.cfg.Lease.Good()) {
 		return api.AttachReply{}, fault.New(fault.NoQuorum, "no quorum: another node may own %s by now", srv.cfg.Dir.Name)
 	}
+	reply.Level = events.LevelNewest
 	return reply, err
 }
 
