@@ -10,10 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/google/uuid"
-
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/stableid"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/hypervisor"
@@ -220,9 +219,8 @@ func (s *starter) chooseIdentity() error {
 	result.Unprotected = r.Unprotected()
 	if s.isCopy {
 		seed := Namespace + cmp.Or(string(s.dir.ID), s.dir.Name)
-		derived := uuid.NewSHA1(uuid.NameSpaceURL, []byte(seed))
 		result.Name = cmp.Or(o.Name, o.Own.name(), path.Base(s.dir.Name))
-		result.UUID = cmp.Or(o.UUID, derived.String())
+		result.UUID = cmp.Or(o.UUID, stableid.OfURL(seed))
 	}
 
 	if err := s.dir.checkLasting(); err != nil && !o.Drill {

@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"github.com/digitalocean/go-libvirt"
-	"github.com/google/uuid"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/stableid"
 )
 
 func (c *Client) Disconnect() error { return c.conn.Close() }
@@ -25,7 +25,7 @@ func (c *Client) ConnectGetHostname() (string, error) {
 
 func (c *Client) ConnectGetCapabilities() (string, error) {
 	return ask(c, func(d *Daemon) (string, error) {
-		return fmt.Sprintf("<capabilities><host><uuid>%s</uuid></host></capabilities>", uuid.NewSHA1(uuid.NameSpaceDNS, []byte(d.Name))), nil
+		return fmt.Sprintf("<capabilities><host><uuid>%s</uuid></host></capabilities>", stableid.OfHost(d.Name)), nil
 	})
 }
 

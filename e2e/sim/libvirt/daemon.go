@@ -11,9 +11,9 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"uuid"
 
 	"github.com/digitalocean/go-libvirt"
-	"github.com/google/uuid"
 	"libvirt.org/go/libvirtxml"
 
 	"tidemark/internal/base/lists"
@@ -126,7 +126,7 @@ func (d *Daemon) add(text string) (*Domain, error) {
 	if err := config.Unmarshal(text); err != nil {
 		return nil, failure(libvirt.ErrXMLError, "XML error: %v", err)
 	}
-	config.UUID, config.ID = cmp.Or(config.UUID, uuid.NewString()), nil
+	config.UUID, config.ID = cmp.Or(config.UUID, uuid.New().String()), nil
 	dom, err := d.find(func(dom *Domain) bool { return dom.config.Name == config.Name || dom.config.UUID == config.UUID })
 	if err != nil {
 		dom = &Domain{daemon: d, config: config, job: new(sync.Mutex)}

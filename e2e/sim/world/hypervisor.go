@@ -9,8 +9,7 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"tidemark/e2e/sim/kernel"
 	"tidemark/e2e/sim/libvirt"
@@ -75,7 +74,7 @@ func (w *World) AddHypervisor(s *Site, version uint64) error {
 		contexts = append(contexts, `"`+key+`"`)
 	}
 	err := errors.Join(os.Setenv("TIDEMARK_GATEWAY_FLAGS", "--config "+gatewayConfig), os.MkdirAll(data, 0o700), w.writePlans(),
-		node.writeFile(gatewayConfig, "context = ["+strings.Join(contexts, ", ")+"]\n"), node.writeFile("/etc/machine-id", uuid.NewString()),
+		node.writeFile(gatewayConfig, "context = ["+strings.Join(contexts, ", ")+"]\n"), node.writeFile("/etc/machine-id", uuid.New().String()),
 		w.Stop(node), w.Start(node))
 	if err != nil {
 		return err
@@ -134,7 +133,7 @@ func (hv *Hypervisor) On() bool { return hv != nil && hv.libvirtd != nil }
 func (hv *Hypervisor) boot() {
 	w := hv.world
 	hv.Booted = w.Now()
-	run := filepath.Join(kernel.Root, hv.node.Name+".run."+uuid.NewString())
+	run := filepath.Join(kernel.Root, hv.node.Name+".run."+uuid.New().String())
 	hv.node.machine.Private["/run"] = run
 	if err := os.MkdirAll(filepath.Join(run, strings.TrimPrefix(filepath.Dir(device.GatewayDefault), "/run")), 0o700); err != nil {
 		panic(err) // that folder is on no host's disk

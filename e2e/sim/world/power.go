@@ -5,8 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"tidemark/e2e/sim/kernel"
 )
@@ -38,7 +37,7 @@ func (w *World) CutPower(hosts []*Host) (err error) {
 func (h *Host) newBootID() error {
 	file := filepath.Join(kernel.Root, h.Name+".boot")
 	h.machine.Private["/proc/sys/kernel/random/boot_id"] = file
-	return os.WriteFile(file, []byte(uuid.NewString()+"\n"), 0o600)
+	return os.WriteFile(file, []byte(uuid.New().String()+"\n"), 0o600)
 }
 
 // SetSyncs changes how a host's disk syncs. When they have failed and work again, the operator restarts the service, as the

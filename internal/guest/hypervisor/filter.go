@@ -3,9 +3,9 @@ package hypervisor
 import (
 	"context"
 	"encoding/xml"
+	"uuid"
 
 	"github.com/digitalocean/go-libvirt"
-	"github.com/google/uuid"
 	"libvirt.org/go/libvirtxml"
 
 	"tidemark/internal/base/lists"

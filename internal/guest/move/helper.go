@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/google/uuid"
 	"libvirt.org/go/libvirtxml"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/stableid"
 	"tidemark/internal/guest"
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/hypervisor"
@@ -27,7 +27,7 @@ func barePrefixes() []string { return []string{guest.MoveHelperPrefix, probePref
 // helper that copies a stopped guest's disk, or the probe that tests the host. The UUID is the same in every command,
 // so that a command finds the files that an earlier command has left.
 func (m *mover) bareUUID(prefix string) string {
-	return uuid.NewSHA1(uuid.NameSpaceURL, []byte(guest.Namespace+prefix+m.domain.UUID())).String()
+	return stableid.OfURL(guest.Namespace + prefix + m.domain.UUID())
 }
 
 // startBare starts a paused, temporary domain that has the guest's emulator and security labels, but no hardware

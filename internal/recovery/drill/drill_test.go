@@ -11,8 +11,7 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -174,7 +173,7 @@ func TestGuestsThatFitArePlaced(t *testing.T) {
 }
 
 func TestOwnerIsOnePlanAtOneSite(t *testing.T) {
-	site := uuid.NewString()
+	site := uuid.New().String()
 	o := ownerOf(site, "a")
 	if id := o.newUUID().String(); !o.owns(id) || ownerOf(site, "b").owns(id) || ownerOf("other", "a").owns(id) {
 		t.Errorf("%s has the wrong owners", id)

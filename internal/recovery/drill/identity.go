@@ -8,8 +8,7 @@ import (
 	"io"
 	"net"
 	"syscall"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"tidemark/internal/base/fault"
 )

@@ -9,8 +9,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/hypervisor"

@@ -10,8 +10,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"time"
+	"uuid"
 
-	"github.com/google/uuid"
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/cmd/tidemark/internal/compare"
@@ -71,7 +71,7 @@ func (c *cephCluster) startMonitor(ctx context.Context) error {
 	if err := os.Mkdir(c.folder, 0o700); err != nil {
 		return err
 	}
-	config := compare.CephConfig(uuid.NewString(), address, c.bed.size)
+	config := compare.CephConfig(uuid.New().String(), address, c.bed.size)
 	if err := os.WriteFile(filepath.Join(c.folder, compare.CephConfigFile), []byte(config), 0o600); err != nil {
 		return err
 	}
@@ -83,7 +83,7 @@ func (c *cephCluster) startMonitor(ctx context.Context) error {
 
 func (c *cephCluster) startOSDs(ctx context.Context) error {
 	err := eachOSD(ctx, func(ctx context.Context, id string) error {
-		identity := uuid.NewString()
+		identity := uuid.New().String()
 		if err := os.Mkdir(filepath.Join(c.folder, "osd."+id), 0o700); err != nil {
 			return err
 		}
