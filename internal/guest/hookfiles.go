@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 
+	"tidemark/internal/base/privatefile"
 	"tidemark/internal/base/vfs"
 )
 
@@ -45,22 +46,10 @@ func (root localFiles) Remove(_ context.Context, file string) error {
 // write replaces a file atomically and durably, and creates its folder if needed. Only the caller's user may read the
 // file. That suffices for firmware files, because libvirt changes their owner when it starts the guest.
 func (root localFiles) write(file string, data []byte) error {
-	folder := filepath.Dir(root.path(file))
-	if err := os.MkdirAll(folder, 0o711); err != nil {
+	if err := os.MkdirAll(filepath.Dir(root.path(file)), 0o711); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(folder, ".tidemark-")
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return errors.Join(err, os.Remove(f.Name()))
-	}
-	if err := os.Rename(f.Name(), root.path(file)); err != nil {
-		return err
-	}
-	return vfs.OS().SyncDir(folder)
+	return privatefile.Replace(root.path(file), string(data))
 }
 
 func (root localFiles) exists(file string) bool {
