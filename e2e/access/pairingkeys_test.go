@@ -3,17 +3,21 @@
 package access_test
 
 import (
+	"bytes"
 	"errors"
+	"os"
 	"path/filepath"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/policy"
 )
@@ -91,4 +95,86 @@ func awaitSwitched(a, b *harness.Site) {
 func frequentHellos(t *testing.T) {
 	t.Helper()
 	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.Hello = time.Second })
+}
+
+// storedPairing returns east and one of its peers, which still log in with their site keys. Neither has been started.
+func storedPairing(t *testing.T, name string) (east, peer *harness.Site) {
+	dir := harness.SecondRelease.UnpackWith(t, "paired", new(harness.StoreManifest))
+	return withKeys(harness.StoredSite(t, dir, "east"), harness.Program), withKeys(harness.StoredSite(t, dir, name), harness.Program)
+}
+
+// Either site may be on its way through the previous release.
+func TestStoredPairingSwitchesToItsOwnKeys(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	for _, older := range []string{"neither", "east", "west"} {
+		t.Run(older, func(t *testing.T) {
+			east, west := storedPairing(t, "west")
+			for _, s := range []*harness.Site{west, east} {
+				if s.Name == older {
+					s.Binary = harness.PreviousProgram(t)
+				}
+				s.Start()
+			}
+			awaitSwitched(east, west)
+			demandMirrored(east, west, "both are upgraded")
+			handOver(east, west)
+		})
+	}
+}
+
+// TestPairingKeysAndRestores restores each site from an archive that is older than the switch. North only receives.
+func TestPairingKeysAndRestores(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	frequentHellos(t)
+	for _, name := range []string{"west", "north"} {
+		t.Run(name, func(t *testing.T) {
+			east, peer := storedPairing(t, name)
+			for _, s := range []*harness.Site{peer, east} {
+				harness.RunTool(t, "", "cp", "-a", "--sparse=always", s.Data(), s.Data()+".archive")
+				s.Start()
+			}
+			for _, s := range []*harness.Site{peer, east} {
+				awaitSwitched(east, peer)
+				s.Kill()
+				if err := errors.Join(os.RemoveAll(s.Data()), os.Rename(s.Data()+".archive", s.Data())); err != nil {
+					t.Fatal(err)
+				}
+				s.Start()
+			}
+			awaitSwitched(east, peer)
+			if !bytes.Equal(east.ReadAll(harness.ClusterImage), harness.NumberedBlocks()) {
+				t.Error("the image has changed")
+			}
+			peer.Must("mirror", "resync", harness.ClusterDirectory) // it may have claims that east has lost
+			demandMirrored(east, peer, "restored")
+		})
+	}
+}
+
+// TestPairingKeysOutlastACompaction has each release compact POOLS, while no hello can repeat the switch.
+func TestPairingKeysOutlastACompaction(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	for name, compacting := range map[string]string{"previous": harness.PreviousProgram(t), "current": harness.Program} {
+		t.Run(name, func(t *testing.T) {
+			east, west := storedPairing(t, "west")
+			east.Start()
+			west.Start()
+			awaitSwitched(east, west)
+			key := west.KeyAt(east)
+			west.Terminate()
+			restartAs(east, compacting)
+			js, err := jetstream.New(awaitLogin(east, east.KeyFile("node.nk")))
+			if err != nil {
+				t.Fatal(err)
+			}
+			harness.Pad(t, js, harness.IdleFact())
+			east.AwaitBarred()
+			restartAs(east, harness.Program)
+			awaitLogin(east, key)
+			awaitRefusal(east, west.SharedKey())
+		})
+	}
 }

@@ -21,8 +21,10 @@ func TestConditionOfAFullControlStream(t *testing.T) {
 	t.Parallel()
 	monitorQuickly(t)
 	i := harness.Install(t, "east")
-	i.Write("nats/users.txt", harness.RunCommand(t, nil, "access", "key", i.Seed("operator"), i.Seed("node")).Stdout)
-	i.Write("nats/users.conf", harness.RunProgram(t, harness.SecondRelease.Program(t), nil, "access", "users", "--site", i.Name, filepath.Join(i.Etc, "nats/users.txt")).Stdout)
+	list, stored := harness.RunCommand(t, nil, "access", "key", i.Seed("operator"), i.Seed("node")).Stdout, harness.SecondRelease.UnpackAlone(t, "full")
+	was, is := strings.Fields(harness.TextOf(filepath.Join(stored, "users.txt"))), strings.Fields(list) // role, key, role, key
+	i.Write("nats/users.txt", list)
+	i.Write("nats/users.conf", strings.NewReplacer(was[1], is[1], was[3], is[3]).Replace(harness.TextOf(filepath.Join(stored, "users.conf"))))
 	i.StartNATS()
 	js, err := jetstream.New(i.Visit(t, i.Key("node")).Nc)
 	if err == nil {

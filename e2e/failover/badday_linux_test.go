@@ -64,19 +64,6 @@ func (d *badDay) thereAndBack() {
 	d.awaitMirrored(d.east, d.west)
 }
 
-// demandChoice fails the test unless failback asks for --keep, and demotes nothing.
-func (d *badDay) demandChoice() {
-	d.t.Helper()
-	if r := d.resultOf(d.launch(d.east, "failback", "vms")); r.Code != harness.ExitRefused || !harness.Contains(r.Stderr, "--keep") {
-		d.t.Fatalf("want a refusal that names --keep: %s", r)
-	}
-	for _, m := range harness.Query[[]harness.MirrorState](d.west, "mirror", "status", "vms") {
-		if m.Role != "master" {
-			d.t.Fatalf("after the refusal, west has %+v", m)
-		}
-	}
-}
-
 func TestBadDayWithPreviousRelease(t *testing.T) {
 	badDayTest(t)
 	for i, name := range []string{"east", "west"} {

@@ -76,13 +76,3 @@ func MixedPair(t *testing.T) (current, older *Site) {
 	Peers(t, "vms", current, older)
 	return current, older
 }
-
-// Program builds a release, for a test that has it write data.
-func (r Release) Program(t *testing.T) string {
-	t.Helper()
-	binary, err := buildCommit(r.commit)
-	if err != nil {
-		tier.Missing(t, err.Error())
-	}
-	return binary
-}

@@ -11,6 +11,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -38,7 +39,8 @@ const StoredBlock = 4096
 // OpenStore unpacks an archive and starts both of its sites.
 func OpenStore(t *testing.T, archive string) *Stored {
 	t.Helper()
-	dir := unpackStore(t, archive, "tidemark-store.lock")
+	lockStores(t, "tidemark-store.lock")
+	dir := unpackStore(t, archive)
 	s := &Stored{East: NewSite(t, "east"), West: NewSite(t, "west")}
 	s.East.NATS, s.West.NATS = "127.83.17.1:14391", "127.83.17.2:14392"
 	for _, at := range []*Site{s.East, s.West} {
@@ -52,11 +54,9 @@ func OpenStore(t *testing.T, archive string) *Stored {
 	return s
 }
 
-// unpackStore unpacks an archive into a new folder. Stored sites know each other by addresses that cannot be
-// changed, so the test first takes a lock, which all archives with those addresses share.
-func unpackStore(t *testing.T, archive, lock string) (dir string) {
+// unpackStore unpacks an archive into a new folder.
+func unpackStore(t *testing.T, archive string) (dir string) {
 	t.Helper()
-	lockStores(t, lock)
 	dir = ShortDir(t)
 	if err := Unpack(archive, dir); err != nil {
 		t.Fatalf("unpack %s: %v", archive, err)
@@ -108,6 +108,9 @@ func Unpack(archive, dir string) error {
 			var content []byte // no file is large
 			content, err = io.ReadAll(files)
 			err = errors.Join(err, os.WriteFile(name, content, 0o600))
+			if filepath.Base(name) == "lock" { // its time says when an old copy was made
+				err = errors.Join(err, os.Chtimes(name, h.ModTime, h.ModTime))
+			}
 		}
 		if err != nil {
 			return err
@@ -115,7 +118,8 @@ func Unpack(archive, dir string) error {
 	}
 }
 
-// lockStores waits until no other test, in any process, serves a store, and blocks the others until the test ends.
+// lockStores waits until no other test, in any process, serves a store, and blocks the others until the test ends. Stored
+// sites know each other by addresses that cannot be changed, so all archives with those addresses share a lock.
 func lockStores(t *testing.T, lock string) {
 	t.Helper()
 	probe, err := net.Listen("tcp", "127.83.17.1:0")
@@ -223,11 +227,8 @@ func (r Release) Unpack(t *testing.T, kind string) (dir string, want StoreManife
 // UnpackWith is unpack for an expected.json of any form, which it decodes into want.
 func (r Release) UnpackWith(t *testing.T, kind string, want any) (dir string) {
 	t.Helper()
-	archives, err := filepath.Glob("../testdata/stores/" + r.commit[:7] + "*-" + kind + ".tar.gz")
-	if err != nil || len(archives) != 1 {
-		t.Fatalf("the archive %q of %s: %v, %v", kind, r.Version, archives, err)
-	}
-	dir = unpackStore(t, archives[0], "tidemark-second.lock")
+	lockStores(t, "tidemark-second.lock")
+	dir = r.UnpackAlone(t, kind)
 	text, err := os.ReadFile(filepath.Join(dir, "expected.json"))
 	if err == nil {
 		err = json.Unmarshal(text, want)
@@ -236,4 +237,30 @@ func (r Release) UnpackWith(t *testing.T, kind string, want any) (dir string) {
 		t.Fatalf("expected.json: %v", err)
 	}
 	return dir
+}
+
+// UnpackAlone unpacks an archive whose site has no peer. It can be served at any addresses, and so by many tests at once.
+func (r Release) UnpackAlone(t *testing.T, kind string) (dir string) {
+	t.Helper()
+	archives, err := filepath.Glob("../testdata/stores/" + r.commit[:7] + "*-" + kind + ".tar.gz")
+	if err != nil || len(archives) != 1 {
+		t.Fatalf("the archive %q of %s: %v, %v", kind, r.Version, archives, err)
+	}
+	return unpackStore(t, archives[0])
+}
+
+// StoredSite returns east, west or north of an unpacked archive, which has not been started.
+func StoredSite(t *testing.T, dir, name string) *Site {
+	s := NewSite(t, name)
+	s.NATS = fmt.Sprintf("127.83.18.%d:14391", 1+slices.Index([]string{"east", "west", "north"}, name))
+	s.Adopt(filepath.Join(dir, name))
+	return s
+}
+
+// NumberedBlocks returns the MiB that the images of several archives hold.
+func NumberedBlocks() (content []byte) {
+	for n := range 256 {
+		content = append(content, Filled(byte(n%251+1), StoredBlock)...)
+	}
+	return content
 }

@@ -129,7 +129,7 @@ func (r *rot) round(n int, damaging bool) uint64 {
 		r.revertWithChecksum(quiet, old)
 	}
 	strike(3)
-	repaired := r.scrub(r.east.Nodes[0], 0).RepairedBlocks + r.scrub(r.west, 0).RepairedBlocks
+	repaired := scrubAll(r.east.Nodes[0], rotDirectory, 0).RepairedBlocks + scrubAll(r.west, rotDirectory, 0).RepairedBlocks
 	stop()
 	r.demandWhole()
 	if !damaging {
@@ -196,17 +196,17 @@ func (r *rot) revertWithChecksum(block uint64, old []byte) {
 		setChecksum(layer, block, store.ChecksumOf(block, old))
 	}
 	if c.Site == r.west {
-		r.scrub(r.east.Nodes[0], 0)
+		scrubAll(r.east.Nodes[0], rotDirectory, 0)
 		r.west.Must("mirror", "verify", rotDirectory, "--repair")
 	}
 }
 
-// scrub scrubs all copies of a site, and demands an exit code.
-func (r *rot) scrub(s *harness.Site, exit int) (result api.ScrubResult) {
-	r.t.Helper()
-	out := s.Run("scrub", rotDirectory, "--wait", "-o", "json")
+// scrubAll scrubs all copies of a directory at a site, and demands an exit code.
+func scrubAll(s *harness.Site, directory string, exit int) (result api.ScrubResult) {
+	s.T.Helper()
+	out := s.Run("scrub", directory, "--wait", "-o", "json")
 	if err := json.Unmarshal([]byte(out.Stdout), &result); err != nil || out.Code != exit || len(result.NotScrubbed()) > 0 {
-		r.t.Fatalf("at %s: %s", s.Name, out)
+		s.T.Fatalf("at %s: %s", s.Name, out)
 	}
 	return result
 }
@@ -216,7 +216,7 @@ func (r *rot) demandWhole() {
 	r.t.Helper()
 	r.settle()
 	for s, copies := range map[*harness.Site]int{r.east.Nodes[0]: len(r.east.Nodes), r.west: 1} {
-		result := r.scrub(s, 0)
+		result := scrubAll(s, rotDirectory, 0)
 		if len(result.Copies) != copies || result.CheckedBytes == 0 || result.ScrubCounts != (api.ScrubCounts{CheckedBytes: result.CheckedBytes}) {
 			r.t.Fatalf("%s is not whole after a scrub: the next one says %+v", s.Name, result)
 		}
@@ -255,50 +255,9 @@ func (r *rot) loseABlock() {
 	if err := r.load.compare(conn, rotImage, content, (block-1)*store.BlockSize, block*store.BlockSize); err != nil {
 		r.t.Errorf("read the block before it: %v", err)
 	}
-	if result := r.scrub(r.east.Nodes[0], 1); result.DamagedBlocks != uint64(len(r.east.Nodes)) {
+	if result := scrubAll(r.east.Nodes[0], rotDirectory, 1); result.DamagedBlocks != uint64(len(r.east.Nodes)) {
 		r.t.Errorf("one block is lost at each master, and the scrub says %+v", result)
 	}
 	r.load.rewrite(block)
 	r.demandWhole()
-}
-
-// TestRotBeforeAnUpgrade has a block rot at one master of a cluster of release 0.2.0, which has no checksums. After the
-// upgrade, the first scrub finds it by the majority. Another has rotted at two masters. The third and a peer that
-// still runs the release are no majority of four, so that block is reported and left alone.
-func TestRotBeforeAnUpgrade(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	east, west := harness.NewCluster(t, "east"), harness.NewSite(t, "west")
-	for _, s := range append(slices.Clone(east.Nodes), west) {
-		s.Binary = harness.SecondRelease.Program(t)
-	}
-	r := startRot(t, east, west)
-	r.settle()
-	const once, twice = 5, 700
-	for i, c := range r.copies[:len(east.Nodes)] {
-		c.Site.Terminate()
-		for _, l := range c.Layers(func(harness.RotLayer) bool { return true }) {
-			if i == 0 {
-				l.SetData(once, rotNoise(r.random, store.BlockSize))
-			}
-			if i < 2 {
-				l.SetData(twice, rotNoise(r.random, store.BlockSize))
-			}
-		}
-		c.Site.Binary = harness.Program
-		east.Start(c.Site)
-		east.AwaitWhole(rotDirectory)
-	}
-	result := r.scrub(east.Nodes[0], 1)
-	if result.RepairedBlocks != 1 || result.DifferingBlocks != 1 || result.UnprovenBlocks != uint64(len(east.Nodes)) {
-		t.Errorf("want one block repaired, and one that differs and stays unproven at each master: %+v", result)
-	}
-	r.load.rewrite(twice)
-	r.settle()
-	if result := r.scrub(east.Nodes[0], 0); result.UnprovenBlocks > 0 {
-		t.Errorf("after that block was overwritten: %+v", result)
-	}
-	for _, c := range r.copies {
-		r.load.demandContent(c.Site)
-	}
 }

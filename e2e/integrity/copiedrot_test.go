@@ -15,7 +15,8 @@ import (
 	"tidemark/internal/store"
 )
 
-// The tests of this file let one block of an image rot at one copy, from which others then copy it.
+// The tests of this file let one block of an image rot at one copy, from which others then copy it. Every image holds
+// harness.NumberedBlocks.
 const (
 	copiedDirectory = "vms/db"
 	copiedImage     = copiedDirectory + "/disk"
@@ -23,60 +24,41 @@ const (
 	copiedBlock     = 5
 )
 
-func copiedContent() []byte { return harness.Incompressible(copiedBytes) }
-
-// startWithContent starts a cluster, and fills an image that three masters have. If mastersFirst is set, the content
-// reaches them through the journal, and otherwise by a first sync.
-func startWithContent(c *harness.Cluster, binary string, mastersFirst bool) {
-	for _, n := range c.Nodes {
-		n.Binary = binary
-	}
-	c.Start(c.Nodes...)
-	c.Nodes[0].CreateImage(copiedImage, "1MiB")
-	if mastersFirst {
-		c.KeepThrice(copiedDirectory)
-	}
-	c.Owner(copiedImage, c.Nodes...).Put(copiedImage, 0, copiedContent())
-	c.KeepThrice(copiedDirectory)
-	c.AwaitWhole(copiedDirectory)
-}
-
 // rotStored damages the block in the files of a node, as soon as they have it.
-func rotStored(s *harness.Site) {
+func rotStored(s *harness.Site, directory string) {
 	s.T.Helper()
-	c := &harness.RotCopy{Site: s, Folder: filepath.Join(s.Data(), "replicas", string(s.DirectoryID(copiedDirectory)), "layers")}
+	c := &harness.RotCopy{Site: s, Folder: filepath.Join(s.Data(), "replicas", string(s.DirectoryID(directory)), "layers")}
 	var layers []harness.RotLayer
 	harness.Await(s.T, harness.WaitTimeout, s.Node()+" stores the block", func() error {
 		layers = c.Layers(func(l harness.RotLayer) bool {
-			return bytes.Equal(l.Data(copiedBlock), blockOf(copiedContent(), copiedBlock))
+			return bytes.Equal(l.Data(copiedBlock), blockOf(harness.NumberedBlocks(), copiedBlock))
 		})
 		return harness.Unless(len(layers) == 1, "%d layers have it", len(layers))
 	})
 	layers[0].SetData(copiedBlock, bytes.Repeat([]byte("rot!"), store.BlockSize/4))
 }
 
-// restartWith restarts a node with another program.
-func restartWith(c *harness.Cluster, binary string, node *harness.Site) {
-	node.Terminate()
-	node.Binary = binary
-	c.Start(node)
-	c.AwaitWhole(copiedDirectory)
+// upgradedCluster serves the archive "unproven". Its blocks have no checksums until they are scrubbed, so to rot now is the
+// same as to have rotted before the upgrade. It returns the owner of a directory.
+func upgradedCluster(t *testing.T, directory string, flags ...string) (c *harness.Cluster, owner *harness.Site) {
+	dir := harness.SecondRelease.UnpackAlone(t, "unproven")
+	c = harness.NewCluster(t, "hub", flags...)
+	for _, n := range c.Nodes {
+		n.Adopt(filepath.Join(dir, n.Node()))
+	}
+	c.Start(c.Nodes...)
+	c.AwaitWhole(directory)
+	return c, c.Owner(directory+"/disk", c.Nodes...)
 }
 
-// upgradedCluster has content that 0.2.0 has written. That has no checksums until it is scrubbed, so to rot now is the same
-// as to have rotted before the upgrade.
-func upgradedCluster(t *testing.T, mastersFirst bool, flags ...string) (c *harness.Cluster, owner *harness.Site) {
-	c = harness.NewCluster(t, "east")
-	startWithContent(c, harness.SecondRelease.Program(t), mastersFirst)
-	for _, n := range c.Nodes {
-		n.Flags = append(n.Flags, flags...)
-		restartWith(c, harness.Program, n)
-	}
-	return c, c.Owner(copiedImage, c.Nodes...)
+func restart(c *harness.Cluster, node *harness.Site, directory string) {
+	node.Terminate()
+	c.Start(node)
+	c.AwaitWhole(directory)
 }
 
 func hasRightContent(s *harness.Site, image string) bool {
-	return bytes.Equal(s.ReadAll(image), copiedContent())
+	return bytes.Equal(s.ReadAll(image), harness.NumberedBlocks())
 }
 
 func demandRightContent(t *testing.T, image string, nodes ...*harness.Site) {
@@ -88,57 +70,94 @@ func demandRightContent(t *testing.T, image string, nodes ...*harness.Site) {
 	}
 }
 
+// One block has rotted at one master, which the first scrub finds by the majority. Another has rotted at two masters. The
+// third and a peer are no majority of four, so that block is reported and left alone.
+func TestRotBeforeAnUpgrade(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	const once, twice = 5, 175
+	dir := harness.SecondRelease.UnpackWith(t, "followed", new(harness.StoreManifest))
+	for i, blocks := range [][]uint64{{once, twice}, {twice}} {
+		folders, _ := filepath.Glob(filepath.Join(dir, fmt.Sprint("n", i+1), "replicas/*/layers")) // the pattern is valid
+		c := &harness.RotCopy{Site: &harness.Site{T: t}, Folder: folders[0]}
+		for _, block := range blocks {
+			c.Layers(func(harness.RotLayer) bool { return true })[0].SetData(block, harness.TextBlock(fmt.Sprint("rot ", i)))
+		}
+	}
+	c, west := harness.StoredNodes(t, dir), harness.StoredSite(t, dir, "west")
+	c.Start(c.Nodes...)
+	west.Start()
+	scrub := func(exit int) api.ScrubResult {
+		c.AwaitWhole(copiedDirectory)
+		harness.AwaitLevel(t, c.Nodes[0], west, copiedDirectory)
+		return scrubAll(c.Nodes[0], copiedDirectory, exit)
+	}
+	if result := scrub(1); result.RepairedBlocks != 1 || result.DifferingBlocks != 1 || result.UnprovenBlocks != uint64(len(c.Nodes)) {
+		t.Errorf("want one block repaired, and one that differs and stays unproven at each master: %+v", result)
+	}
+	c.Owner(copiedImage, c.Nodes...).Put(copiedImage, twice*store.BlockSize, blockOf(harness.NumberedBlocks(), twice))
+	if result := scrub(0); result.UnprovenBlocks > 0 {
+		t.Errorf("after that block was overwritten: %+v", result)
+	}
+	demandRightContent(t, copiedImage, append(c.Nodes, west)...)
+}
+
 func TestRefilledCopyCastsNoSecondVote(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	for name, refill := range map[string]func(*testing.T) string{
-		"0.2.0": harness.SecondRelease.Program, "0.3.0": harness.ThirdRelease.Program, "current": func(*testing.T) string { return harness.Program },
-	} {
-		t.Run(name, func(t *testing.T) {
+	for directory, right := range map[string]int{"vms/db-again": 1, "vms/filled-again": 0} {
+		t.Run("before the upgrade, "+directory, func(t *testing.T) {
 			t.Parallel()
-			c, rotten := upgradedCluster(t, name != "0.3.0")
-			rotStored(rotten)
-			refilled, right := c.But(rotten)[0], c.But(rotten)[1]
-			folder := filepath.Join(refilled.Data(), "replicas", string(refilled.DirectoryID(copiedDirectory)))
-			refilled.Terminate()
-			if name != "0.2.0" { // which cannot open the copy anyway
-				if err := os.RemoveAll(folder); err != nil {
-					t.Fatal(err)
-				}
-			}
-			refilled.Binary = refill(t)
-			c.Start(refilled)
-			c.AwaitWhole(copiedDirectory)
-			rotten.Put(copiedImage, 0, blockOf(copiedContent(), 0)) // the object is newer than the refill
-			demandDispute := func() {
-				t.Helper()
-				if r := rotten.Run("scrub", copiedDirectory, "--wait"); r.Code != 1 || !harness.Contains(r.Stdout, "disk bytes 20480-24575") {
-					t.Error(r)
-				}
-				if r := rotten.Run("status", "--check"); r.Code == 0 || !harness.Contains(r.Stdout, "copies differ") {
-					t.Error(r)
-				}
-				demandRightContent(t, copiedImage, right)
-			}
-			demandDispute() // the refilled node still runs its release
-			restartWith(c, harness.Program, refilled)
-			demandDispute()
-			if t.Failed() {
-				return
-			}
-
-			rotten.Refused(3, "not_found", "scrub", copiedDirectory, "--trust", "n9")
-			if r := rotten.Run("scrub", copiedDirectory, "--wait", "--trust", refilled.Node(), "--range", "disk:0-4095"); r.Code != 1 {
-				t.Error(r)
-			}
-			if r := harness.Query[api.ScrubResult](rotten, "scrub", copiedDirectory, "--wait", "--trust", right.Node()); r.RepairedBlocks != 2 || r.UnprovenBlocks != 0 {
-				t.Errorf("%+v", r)
-			}
-			demandRightContent(t, copiedImage, c.Nodes...)
-			if status := rotten.Must("status", "--all"); harness.Contains(status, "copies differ") {
-				t.Error(status)
-			}
+			c, _ := upgradedCluster(t, directory)
+			demandDispute(c, directory, c.Nodes[2], c.Nodes[right])
 		})
+	}
+	t.Run("after the upgrade", func(t *testing.T) {
+		t.Parallel()
+		c, rotten := upgradedCluster(t, copiedDirectory)
+		rotStored(rotten, copiedDirectory)
+		refilled, right := c.But(rotten)[0], c.But(rotten)[1]
+		folder := filepath.Join(refilled.Data(), "replicas", string(refilled.DirectoryID(copiedDirectory)))
+		refilled.Terminate()
+		if err := os.RemoveAll(folder); err != nil {
+			t.Fatal(err)
+		}
+		c.Start(refilled)
+		c.AwaitWhole(copiedDirectory)
+		demandDispute(c, copiedDirectory, refilled, right)
+	})
+}
+
+// demandDispute demands that two wrong copies do not outvote the right one, also after a restart, and that the operator can
+// settle the difference.
+func demandDispute(c *harness.Cluster, directory string, refilled, right *harness.Site) {
+	t, image := c.T, directory+"/disk"
+	owner := c.Owner(image, c.Nodes...)
+	owner.Put(image, 0, blockOf(harness.NumberedBlocks(), 0)) // the object is newer than the refill
+	demandReport := func() {
+		t.Helper()
+		if r := owner.Run("scrub", directory, "--wait"); r.Code != 1 || !harness.Contains(r.Stdout, "disk bytes 20480-24575") {
+			t.Fatal(r)
+		}
+		if r := owner.Run("status", "--check"); r.Code == 0 || !harness.Contains(r.Stdout, "copies differ") {
+			t.Error(r)
+		}
+		demandRightContent(t, image, right)
+	}
+	demandReport()
+	restart(c, refilled, directory)
+	demandReport()
+
+	owner.Refused(3, "not_found", "scrub", directory, "--trust", "n9")
+	if r := owner.Run("scrub", directory, "--wait", "--trust", refilled.Node(), "--range", "disk:0-4095"); r.Code != 1 {
+		t.Error(r)
+	}
+	if r := harness.Query[api.ScrubResult](owner, "scrub", directory, "--wait", "--trust", right.Node()); r.RepairedBlocks != 2 || r.UnprovenBlocks != 0 {
+		t.Errorf("%+v", r)
+	}
+	demandRightContent(t, image, c.Nodes...)
+	if status := owner.Must("status", "--all"); harness.Contains(status, "copies differ") {
+		t.Error(status)
 	}
 }
 
@@ -149,10 +168,10 @@ func TestCopiesThatWereFilledTogetherOutvoteRot(t *testing.T) {
 	for i := range 2 {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			t.Parallel()
-			c, owner := upgradedCluster(t, false)
-			rotStored(c.Nodes[i])
-			owner.ScrubFinds(copiedDirectory, 1)
-			demandRightContent(t, copiedImage, c.Nodes...)
+			c, owner := upgradedCluster(t, "vms/filled")
+			rotStored(c.Nodes[i], "vms/filled")
+			owner.ScrubFinds("vms/filled", 1)
+			demandRightContent(t, "vms/filled/disk", c.Nodes...)
 		})
 	}
 }
@@ -162,9 +181,9 @@ func TestRepairReachesAllThatCopiedTheBlock(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	const clone, cloned = "vms/clone", "vms/clone/disk"
-	c, rotten := upgradedCluster(t, true, harness.NewVault(t).Flag())
+	c, rotten := upgradedCluster(t, copiedDirectory, harness.NewVault(t).Flag())
 	west := harness.StartSite(t, "west")
-	rotStored(rotten)
+	rotStored(rotten, copiedDirectory)
 	rotten.Must(harness.InVault("init", "--chunk-size", "64KiB")...)
 	rotten.BackUpToVault(copiedDirectory)
 	rotten.Must("snap", "create", copiedImage+"@s")
@@ -177,7 +196,7 @@ func TestRepairReachesAllThatCopiedTheBlock(t *testing.T) {
 
 	rotten.ScrubFinds(copiedDirectory, 1)
 	demandRightContent(t, copiedImage, c.Nodes...)
-	restartWith(c, harness.Program, rotten) // another node takes over
+	restart(c, rotten, copiedDirectory) // another node takes over
 	rotten.Must(harness.InVault("restore", rotten.BackUpToVault(copiedDirectory).ID, "vms/restored", "--wait")...)
 	demandRightContent(t, "vms/restored/disk", c.Owner("vms/restored/disk", c.Nodes...))
 	if b := rotten.BackUpToVault(copiedDirectory); b.ReadBytes != 0 {
@@ -204,10 +223,14 @@ func TestCloneIsRepairedFromTheCopiesOfItsSource(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	c := harness.NewCluster(t, "east")
-	startWithContent(c, harness.Program, true)
+	c.Start(c.Nodes...)
+	c.Nodes[0].CreateImage(copiedImage, "1MiB")
+	c.KeepThrice(copiedDirectory)
 	owner := c.Owner(copiedImage, c.Nodes...)
+	owner.Put(copiedImage, 0, harness.NumberedBlocks())
+	c.AwaitWhole(copiedDirectory)
 	owner.Must("snap", "create", copiedImage+"@s")
-	rotStored(owner)
+	rotStored(owner, copiedDirectory)
 	owner.Must("clone", copiedImage+"@s", "vms/clone/disk")
 	c.KeepThrice("vms/clone")
 	demandRightContent(t, "vms/clone/disk", c.Nodes...)
@@ -218,23 +241,14 @@ func TestCloneIsRepairedFromTheCopiesOfItsSource(t *testing.T) {
 func TestCloneOfTheSecondReleaseFollowsARepair(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	const clone, cloned = "vms/clone", "vms/clone/disk"
-	c := harness.NewCluster(t, "east")
-	startWithContent(c, harness.SecondRelease.Program(t), true)
-	rotten := c.Owner(copiedImage, c.Nodes...)
-	rotStored(rotten)
-	rotten.Must("mark", copiedDirectory, "m")
-	rotten.Must("clone", copiedDirectory, "--at", "m", clone)
-	c.KeepThrice(clone)
-	for _, n := range c.Nodes {
-		restartWith(c, harness.Program, n)
-		c.AwaitWhole(clone)
-	}
-	rotten.ScrubFinds(clone, 0)
-	rotten.ScrubFinds(copiedDirectory, 1)
-	if r := harness.Query[api.ScrubResult](rotten, "scrub", clone, "--wait"); r.UnprovenBlocks != 0 {
+	const source, clone = "vms/source", "vms/cloned"
+	c, owner := upgradedCluster(t, source)
+	c.AwaitWhole(clone)
+	owner.ScrubFinds(clone, 0)
+	owner.ScrubFinds(source, 1)
+	if r := harness.Query[api.ScrubResult](owner, "scrub", clone, "--wait"); r.UnprovenBlocks != 0 {
 		t.Errorf("%+v", r)
 	}
-	demandRightContent(t, cloned, c.Nodes...)
-	demandRightContent(t, copiedImage, c.Nodes...)
+	demandRightContent(t, clone+"/disk", c.Nodes...)
+	demandRightContent(t, source+"/disk", c.Nodes...)
 }

@@ -3,6 +3,7 @@
 package releases_test
 
 import (
+	"bytes"
 	"os"
 	"path/filepath"
 	"strings"
@@ -18,6 +19,35 @@ func compact(t *testing.T, s *harness.Site) {
 	t.Helper()
 	harness.Pad(t, s.JetStream(), harness.IdleFact())
 	s.AwaitBarred()
+}
+
+// TestSiteThatAReleaseHasFilled opens a site that could not assign its directories any more. It recovers, and works with the
+// commands and a peer of the previous release.
+func TestSiteThatAReleaseHasFilled(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	east, west := harness.NewSite(t, "east"), harness.NewSite(t, "west")
+	east.Adopt(filepath.Join(harness.SecondRelease.UnpackAlone(t, "full"), east.Name))
+	west.Binary = harness.PreviousProgram(t)
+	east.Start()
+	west.Start()
+	east.AwaitBarred()
+	east.Binary = west.Binary // only for commands
+	for _, command := range []string{"status", "dir list", "pool list", "events"} {
+		east.Must(strings.Fields(command)...)
+	}
+	harness.Peers(t, "vms", east, west)
+	liveTogether(t, east, west)
+
+	east.Terminate()
+	east.Binary = harness.Program
+	east.Start()
+	if !bytes.Equal(east.ReadAll("vms/old/disk"), harness.NumberedBlocks()) {
+		t.Error("the image has changed")
+	}
+	if r := east.Run("access", "compare"); r.Code != 0 || harness.Contains(east.LastWords(), "was a backup restored") {
+		t.Errorf("the site counts as restored: %s", r)
+	}
 }
 
 // controlBlocks returns the content of the files with the messages of the control streams, by path.

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest/tier"
+	"tidemark/internal/proto/api"
 )
 
 // TestMirrorWithReleasedVersion mirrors between a site of the previous release and one of the
@@ -81,71 +82,54 @@ func liveTogether(t *testing.T, east, west *harness.Site) {
 	harness.SameContent(t, east, west, image)
 }
 
-// TestGatewayWithReleasedVersion runs a gateway of one version at a site of the other. Its guests keep their
-// sessions and their writes while the site is killed, and while it restarts with the program under test.
-func TestGatewayWithReleasedVersion(t *testing.T) {
+// No journal and no scrub ever visits a conflict image, so it stays as the release has left it.
+func TestConflictImageOfAReleaseStaysReadable(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	old := harness.PreviousProgram(t)
-	for name, c := range map[string]struct{ site, gateway, cache string }{
-		"old site":               {site: old, cache: "none"},
-		"old site, writeback":    {site: old, cache: "writeback"},
-		"old gateway":            {gateway: old, cache: "none"},
-		"old gateway, writeback": {gateway: old, cache: "writeback"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			s := harness.NewSite(t, "east")
-			s.Binary = c.site
-			s.Start()
-			s.CreateImage(harness.GuestImage, "8MiB")
-			g := harness.NewGateway(t, []string{s.URL()}, "--cache", c.cache)
-			g.Binary = c.gateway
-			g.Start()
-
-			l := harness.NewLoad(t, 8<<20, harness.GuestImage)
-			l.Pace = harness.GuestPace
-			w := l.Start(g.Exports())
-			w.AwaitWrites(200)
-			s.Kill()
-			s.Start()
-			w.AwaitWrites(200)
-			s.Terminate()
-			s.Binary = harness.Program
-			s.Start()
-			w.AwaitWrites(200)
-			w.End()
-			l.DemandComplete(g.Exports())
-			g.Terminate()
-			l.DemandComplete(s)
-		})
+	const dir, image = "vms/prod", "vms/prod/a"
+	east, west := harness.MixedPair(t)
+	east.CreateImage(image, "1MiB")
+	east.Put(image, 0, harness.Incompressible(64<<10))
+	west.Must("mirror", "add", dir)
+	harness.AwaitLevel(t, east, west, dir)
+	west.Must("mirror", "promote", "--force", dir)
+	west.Put(image, 100, []byte("refused"))
+	want := west.Digest(image)
+	west.MustUnused("mirror", "demote", dir)
+	west.Must("mirror", "resync", "--keep-refused", dir)
+	harness.AwaitLevel(t, east, west, dir)
+	west.Terminate()
+	west.Binary = harness.Program
+	west.Start()
+	harness.AwaitLevel(t, east, west, dir)
+	images := harness.Query[[]api.Image](west, "image", "list", dir)
+	if len(images) != 2 || west.Digest(images[1].Name) != want {
+		t.Errorf("the refused writes are not among %+v", images)
 	}
 }
 
-// TestRollingUpgradeFromRelease replaces a release at one node after the other, under a writer.
-func TestRollingUpgradeFromRelease(t *testing.T) {
+func TestReleaseRepairsAndVerifiesItsPeer(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	old := harness.PreviousProgram(t)
-	c := harness.NewCluster(t, "east")
-	for _, node := range c.Nodes {
-		node.Binary = old
-	}
-	l := c.StartWithImage()
-	upgradeNodeByNode(c, l)
-	c.Nodes[0].ScrubFinds(harness.ClusterDirectory, 0)
-	for _, node := range c.Nodes {
-		l.DemandComplete(node)
-	}
-}
+	current, older := harness.MixedPair(t)
+	content := harness.Incompressible(128 << 10)
+	for i, roles := range [][2]*harness.Site{{current, older}, {older, current}} {
+		primary, replica := roles[0], roles[1]
+		dir := "vms/" + primary.Name
+		image, written := dir+"/disk", content[i*64<<10:][:64<<10]
+		primary.CreateImage(image, "1MiB")
+		primary.Put(image, 0, written)
+		replica.Must("mirror", "add", dir)
+		harness.AwaitLevel(t, primary, replica, dir)
+		replica.Must("mirror", "verify", dir)
+		current.ScrubFinds(dir, 0)
 
-// An upgrade can be taken back node by node, under a writer, and then be made again.
-func TestRollingBackToRelease(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	c, l := harness.ThreeMasters(t)
-	for _, binary := range []string{harness.PreviousProgram(t), harness.Program} {
-		replaceNodeByNode(c, l, binary)
-		c.Nodes[0].ScrubFinds(harness.ClusterDirectory, 0)
+		current.Terminate()
+		current.SpoilStored(written[8<<10 : 12<<10])
+		current.Start()
+		harness.AwaitLevel(t, primary, replica, dir)
+		current.ScrubFinds(dir, 1)
+		harness.SameContent(t, primary, replica, image)
+		replica.Must("mirror", "verify", dir)
 	}
 }

@@ -29,10 +29,8 @@ type scrubCheck func(s *harness.Site, directory string, copies int)
 
 // storedPair returns the two sites of an unpacked archive, which have not been started.
 func storedPair(t *testing.T, dir string, flags ...string) (east, west *harness.Site) {
-	east, west = harness.NewSite(t, "east", flags...), harness.NewSite(t, "west", flags...)
-	east.NATS, west.NATS = "127.83.18.1:14391", "127.83.18.2:14392"
-	east.Adopt(filepath.Join(dir, east.Name))
-	west.Adopt(filepath.Join(dir, west.Name))
+	east, west = harness.StoredSite(t, dir, "east"), harness.StoredSite(t, dir, "west")
+	east.Flags, west.Flags = append(east.Flags, flags...), append(west.Flags, flags...)
 	return east, west
 }
 
