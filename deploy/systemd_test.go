@@ -427,7 +427,7 @@ func TestWatcherOutlastsTheGuestsAtAShutdown(t *testing.T) {
 	}
 }
 
-// No script has enabled the watcher at a hypervisor that an earlier release set up.
+// The watcher need not be enabled.
 func TestGatewayStartsTheWatcher(t *testing.T) {
 	const name = "tidemark-guest-watch.service"
 	if wants := units(t)["tidemark-gateway.service"].All("Unit", "Wants"); !strings.Contains(strings.Join(wants, " "), name) {

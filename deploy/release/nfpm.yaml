@@ -15,6 +15,7 @@ recommends: [ca-certificates]
 rpm:
   buildhost: localhost # the real name would make builds differ
 scripts:
+  preinstall: deploy/release/preinstall
   postinstall: deploy/release/postinstall
   preremove: deploy/release/preremove
   postremove: deploy/release/postremove
