@@ -1,6 +1,5 @@
 # Who gets a disk: an ordinary account, and each guest's qemu, try every listener of Tidemark at both hosts.
 
-RELEASE_0_6=2ee16a148b78adab5889315426e0e72d8c5206f3
 # West has a guest of its own, and a second site, lab, which asks for no keys.
 DISKS=(vms/web/vda vms/db/vda own/idle/vda lab/test/disk)
 declare -A GUESTS_AT=([east]='web db' [west]=idle)
@@ -157,8 +156,8 @@ restart_both() {
 # The guests that 0.6.0 has protected and started run through all of this.
 stage_access() {
 	local host
-	protect_with $RELEASE_0_6
-	GUIDE=$CACHE/$RELEASE_0_6/kvm.md follow 'Reload the guests'
+	protect_with_previous
+	GUIDE=$CACHE/$PREVIOUS/kvm.md follow 'Reload the guests'
 	add_west_guest_and_lab
 	for host in east west; do on $host 'useradd --create-home alice'; done
 	eventually gateway_runs 'the site'

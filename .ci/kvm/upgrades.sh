@@ -1,7 +1,6 @@
-# The stages that begin with an earlier release. Each makes new hosts.
+# The stages that begin with the previous release.
 
-RELEASE_0_4=50c68b26b8ff332b3eb8714e13dd1b000eec13ad
-RELEASE_0_5=ece6a1f47ad249f426b3d50cc7acab0f1a599546
+PREVIOUS=2ee16a148b78adab5889315426e0e72d8c5206f3
 
 # build_release COMMIT leaves its package and guide in $CACHE/COMMIT. Without tags, its version sorts before every later commit's.
 build_release() {
@@ -15,11 +14,11 @@ build_release() {
 	rm -rf "$CACHE/clone"
 }
 
-# protect_with COMMIT follows that release's guide on new hosts. The guests are then exposed.
-protect_with() {
-	build_release "$1"
-	new_hosts "$CACHE/$1"/*.deb
-	GUIDE=$CACHE/$1/kvm.md protect_guests
+# Follows the previous release's guide on new hosts. The guests are then exposed.
+protect_with_previous() {
+	build_release $PREVIOUS
+	new_hosts "$CACHE/$PREVIOUS"/*.deb
+	GUIDE=$CACHE/$PREVIOUS/kvm.md protect_guests
 }
 
 main_pid() { on "$1" "systemctl show --value --property MainPID $2"; }
@@ -38,17 +37,10 @@ upgrade() {
 	[[ $(main_pid "$1" tidemark-gateway) == "$gateway" ]] || fail "the upgrade has restarted the gateway at $1"
 }
 
-# Hosts and guests that 0.4.0 has set up need no command after the upgrade.
+# Follows access, which has upgraded the hosts. Their gateways run in their own processes.
 stage_upgrade() {
-	local guest
-	protect_with $RELEASE_0_4
-	without_reboot upgrade west
-	without_reboot upgrade east
-	on east 'systemctl start tidemark-guest-sync' # as its timer does within a minute
-	for guest in "${GUESTS[@]}"; do prints east "virsh dumpxml --inactive $guest" "error_policy='stop'"; done
 	stage_reboot_without_dns
 	stage_killed_gateway
-	on east 'test ! -e /var/lib/tidemark-gateway/site.sock' # the gateway has stayed in its own process
 }
 
 # shut_down_cleanly HOST demands that libvirt-guests has seen each guest end by itself.
@@ -62,7 +54,7 @@ shut_down_cleanly() {
 # The upgrade restarts the site, with the gateway in its process. So the guests pause while the host shuts down.
 stage_upgrade_and_reboot() {
 	local began
-	protect_with $RELEASE_0_5
+	protect_with_previous
 	shut_down east
 	power_on east
 	check_guests east
@@ -96,23 +88,12 @@ reports_no_errors_of() {
 	on east "test ! -e /run/libvirt/tidemark/\$(virsh domuuid $1 | xargs).errors"
 }
 
-# A restarted gateway of 0.5.0 forgets an exposed guest, and enters its site's process. The upgrade must then spare that site.
-upgrade_west_under_a_forgotten_guest() {
-	local site
-	new_empty_guest west idle ''
-	on west 'tidemark pool create own; tidemark guest protect idle own/idle; systemctl restart tidemark-gateway'
-	eventually prints west 'systemctl show --value --property StatusText tidemark-gateway' '^in the site'
-	site=$(main_pid west tidemark-site@west)
-	install_upgrade west
-	[[ $(main_pid west tidemark-site@west) == "$site" ]] || fail 'needrestart has restarted the site under an exposed guest'
-	on west "tidemark guest reload --all; systemctl try-restart 'tidemark-*.service'"
-}
-
 # Both guests are exposed at the upgrade, and only db is reloaded. Leaves web with holes in its records.
 stage_advised_restart() {
 	local host clear='rm /run/libvirt/tidemark/*.errors'
-	protect_with $RELEASE_0_5
-	without_reboot upgrade_west_under_a_forgotten_guest
+	protect_with_previous
+	without_reboot upgrade west
+	without_reboot on west "systemctl try-restart 'tidemark-*.service'"
 	without_reboot upgrade east
 	[[ $(sed -n '/are exposed/,/try-restart/p' "$work/screen" | grep -cxE '  (web|db)') == 2 ]] || fail 'the advice does not name the guests first'
 	without_reboot on east 'tidemark guest reload db'
