@@ -68,7 +68,6 @@ nav:
       - operate/capacity.md
       - operate/sites.md
       - operate/upgrades.md
-      - operate/upgrades-from-old-releases.md
       - operate/security.md
       - operate/access.md
   - Reference:
