@@ -171,7 +171,7 @@ func TestPairingKeysOutlastACompaction(t *testing.T) {
 				t.Fatal(err)
 			}
 			harness.Pad(t, js, harness.IdleFact())
-			east.AwaitBarred()
+			east.AwaitCompacted()
 			restartAs(east, harness.Program)
 			awaitLogin(east, key)
 			awaitRefusal(east, west.SharedKey())

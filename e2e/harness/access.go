@@ -178,7 +178,7 @@ func NewClusterWithSecret(t *testing.T) (c *Cluster, secretFlags []string) {
 	return NewCluster(t, "east", secretFlags...), secretFlags
 }
 
-// SharedKey returns the site key, with which earlier releases log in at all their peers.
+// SharedKey returns the site key, with which a site logs in at a peer until they have switched to pairing keys.
 func (s *Site) SharedKey() *keys.Key { return s.KeyFile("site.nk") }
 
 func (s *Site) KeyFile(name string) *keys.Key {

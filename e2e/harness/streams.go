@@ -41,15 +41,15 @@ func Pad(t *testing.T, js jetstream.JetStream, fact events.Fact) {
 // IdleFact returns a fact of DIRECTORIES that has no effect.
 func IdleFact() events.Fact { return &events.DirectoryConfigured{Directory: "none", Pool: "none"} }
 
-// Barred reports whether a site has ended its first compaction, which purges the first message of POOLS.
-func (s *Site) Barred() bool {
-	first, _, _ := strings.Cut(s.Run("events", "--stream", events.StreamPools).Stdout, "\n")
-	return first != "" && DecodeLine(s.T, first).Sequence > 1
-}
-
-func (s *Site) AwaitBarred() {
+// AwaitCompacted waits until a site has ended its first compaction, which purges the first messages of POOLS and DIRECTORIES.
+func (s *Site) AwaitCompacted() {
 	s.T.Helper()
-	Await(s.T, WaitTimeout, s.Name+" is compacted", func() error { return Unless(s.Barred(), "%s", s.LastWords()) })
+	for _, stream := range []string{events.StreamPools, events.StreamDirectories} {
+		Await(s.T, WaitTimeout, s.Name+" has compacted "+stream, func() error {
+			first, _, _ := strings.Cut(s.Run("events", "--stream", stream).Stdout, "\n")
+			return Unless(first != "" && DecodeLine(s.T, first).Sequence > 1, "%s", s.LastWords())
+		})
+	}
 }
 
 func DecodeLine(t testing.TB, line string) StreamLine {

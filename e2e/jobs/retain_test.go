@@ -208,7 +208,7 @@ func TestRetainedPointsOutlastTheJournal(t *testing.T) {
 	demandPast(west, dir, then, want)
 }
 
-// An earlier release rewrites the settings without the retention.
+// The settings are written again, without the retention.
 func TestRetainedPointsOutlastTheSetting(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -222,7 +222,7 @@ func TestRetainedPointsOutlastTheSetting(t *testing.T) {
 	east.Must("mark", dir, "night", "--remove")
 	east.Put(disk, 0, harness.Filled(0xee, 1<<20))
 	harness.AwaitLevel(t, east, west, dir)
-	b, err := bus.Connect(bus.Config{Name: "earlier release", URL: west.URL(), Log: slog.New(slog.DiscardHandler)})
+	b, err := bus.Connect(bus.Config{Name: "settings", URL: west.URL(), Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}

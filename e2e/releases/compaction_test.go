@@ -18,7 +18,7 @@ import (
 func compact(t *testing.T, s *harness.Site) {
 	t.Helper()
 	harness.Pad(t, s.JetStream(), harness.IdleFact())
-	s.AwaitBarred()
+	s.AwaitCompacted()
 }
 
 // TestSiteThatAReleaseHasFilled opens a site that could not assign its directories any more. It recovers, and works with the
@@ -31,7 +31,7 @@ func TestSiteThatAReleaseHasFilled(t *testing.T) {
 	west.Binary = harness.PreviousProgram(t)
 	east.Start()
 	west.Start()
-	east.AwaitBarred()
+	east.AwaitCompacted()
 	east.Binary = west.Binary // only for commands
 	for _, command := range []string{"status", "dir list", "pool list", "events"} {
 		east.Must(strings.Fields(command)...)
