@@ -36,7 +36,7 @@ func TestMain(m *testing.M) {
 }
 
 func buildAndRun(m *testing.M) int {
-	if !tier.MediumRun {
+	if !tier.MediumRun() {
 		return m.Run()
 	}
 	dir, err := os.MkdirTemp("", "tidemark-deploy-")
@@ -56,7 +56,7 @@ func buildAndRun(m *testing.M) int {
 // buildProgram builds with the container's recipe only in the long run: its flags make go
 // compile every dependency a second time.
 func buildProgram(target string) error {
-	if tier.LongRun {
+	if tier.LongRun() {
 		return buildAsContainer(target)
 	}
 	return sitetest.Build(target)

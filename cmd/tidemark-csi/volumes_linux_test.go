@@ -38,7 +38,7 @@ func installWithNode(t *testing.T) (*cluster, *node) {
 func TestSanity(t *testing.T) {
 	c, n := installWithNode(t)
 	kinds := []string{"mount"}
-	if tier.LongRun {
+	if tier.LongRun() {
 		kinds = append(kinds, "block")
 	}
 	for _, kind := range kinds {

@@ -55,7 +55,7 @@ func TestKilledAtEachStepOfAnAcquire(t *testing.T) {
 	for _, part := range []string{"policy", "notifier", "replayer"} {
 		for _, s := range harness.StepsOf("replayer", "directory_tracked") {
 			n++
-			if !tier.AllRounds && n%3 != 1 { // still each part and each step once or twice
+			if !tier.AllRounds() && n%3 != 1 { // still each part and each step once or twice
 				continue
 			}
 			dir := fmt.Sprintf("vms/d%d", n)

@@ -19,7 +19,7 @@ func TestOperationsFollow(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	operations := 80
-	if !tier.AllRounds { // each is a process, and each look at the sites is many
+	if !tier.AllRounds() { // each is a process, and each look at the sites is many
 		operations = 32
 	}
 	east, west := harness.Pair(t)

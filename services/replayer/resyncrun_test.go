@@ -251,7 +251,7 @@ func TestResyncIsKilledAnywhere(t *testing.T) {
 	west.release()
 	killed := errors.New("the process is dead")
 	stride := uint64(3)
-	if !tier.AllRounds {
+	if !tier.AllRounds() {
 		stride = 20
 	}
 	for request := uint64(1); ; request++ {

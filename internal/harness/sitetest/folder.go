@@ -31,7 +31,7 @@ func OnDisk(t testing.TB) { choose(t, onDisk{}) }
 // memory is short.
 func Folder(t testing.TB) string {
 	t.Helper()
-	if slices.Contains(choicesOf(t), any(onDisk{})) || tier.AllRounds || measures(t) || !memoryHasSpace() {
+	if slices.Contains(choicesOf(t), any(onDisk{})) || tier.AllRounds() || measures(t) || !memoryHasSpace() {
 		return t.TempDir()
 	}
 	return MemoryFolder(t)

@@ -17,7 +17,7 @@ var executable string
 
 func TestMain(m *testing.M) {
 	os.Exit(sitetest.WithoutContexts(func() int {
-		if !tier.MediumRun {
+		if !tier.MediumRun() {
 			return m.Run()
 		}
 		dir, err := os.MkdirTemp("", "tidemark-demo-")

@@ -4,13 +4,33 @@ package tier
 
 import (
 	"os"
+	"runtime/debug"
+	"slices"
+	"strings"
 	"testing"
 )
+
+// LongRun reports whether the tests are built with -tags long.
+func LongRun() bool { return hasTag("long") }
+
+// MediumRun reports whether the tests are built with -tags medium or long.
+func MediumRun() bool { return hasTag("medium") || LongRun() }
+
+// hasTag asks the binary. With build constraints here, each tier would compile almost all tests again.
+func hasTag(tag string) bool {
+	info, ok := debug.ReadBuildInfo()
+	if !ok {
+		panic("the test binary does not say how it was built")
+	}
+	return slices.ContainsFunc(info.Settings, func(s debug.BuildSetting) bool {
+		return s.Key == "-tags" && slices.Contains(strings.Split(s.Value, ","), tag)
+	})
+}
 
 // Long skips a slow test unless the tests are built with -tags long.
 func Long(t testing.TB) {
 	t.Helper()
-	if !LongRun {
+	if !LongRun() {
 		t.Skip("slow test: run it with go test -tags long")
 	}
 }
@@ -18,7 +38,7 @@ func Long(t testing.TB) {
 // Medium skips a test that every change must pass, but that takes too long for the run between two edits.
 func Medium(t testing.TB) {
 	t.Helper()
-	if !MediumRun {
+	if !MediumRun() {
 		t.Skip("medium test: run it with go test -tags medium")
 	}
 }
@@ -32,18 +52,17 @@ func Missing(t testing.TB, what string) {
 	t.Skip("SKIPPED: " + what)
 }
 
-const (
-	// AllRounds reports whether random tests take all of their rounds: in the long run, but
-	// not under the race detector, which makes each round several times slower.
-	AllRounds = LongRun && !RaceDetector
-	// roundsDivisor divides the number of rounds otherwise.
-	roundsDivisor = 8
-)
+// AllRounds reports whether random tests take all of their rounds: in the long run, but not under the race detector, which
+// makes each round several times slower.
+func AllRounds() bool { return LongRun() && !RaceDetector }
+
+// roundsDivisor divides the number of rounds otherwise.
+const roundsDivisor = 8
 
 // Rounds returns how many of n rounds a random test should run: all of them if [AllRounds] is true, and an eighth
 // otherwise.
 func Rounds[N ~int | ~uint64](n N) N {
-	if AllRounds {
+	if AllRounds() {
 		return n
 	}
 	return (n + roundsDivisor - 1) / roundsDivisor

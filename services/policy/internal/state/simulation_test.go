@@ -15,7 +15,7 @@ import (
 // Simulated weeks of a large site: nodes come and go, and every balance is found and kept.
 func TestPlacementSimulation(t *testing.T) {
 	for _, by := range []events.Balance{events.BalanceCount, events.BalanceSize, events.BalanceWrites} {
-		if !tier.AllRounds && by != events.BalanceWrites {
+		if !tier.AllRounds() && by != events.BalanceWrites {
 			continue
 		}
 		t.Run(string(by), func(t *testing.T) { simulate(t, by, rand.New(rand.NewPCG(1, 2))) })

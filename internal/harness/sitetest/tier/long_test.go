@@ -1,0 +1,11 @@
+//go:build long
+
+package tier
+
+import "testing"
+
+func TestTagLong(t *testing.T) {
+	if !MediumRun() || !LongRun() {
+		t.Errorf("medium: %v, long: %v", MediumRun(), LongRun())
+	}
+}
