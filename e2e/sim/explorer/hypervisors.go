@@ -4,7 +4,7 @@ import (
 	"path"
 
 	"tidemark/e2e/sim/model"
-	"tidemark/e2e/sim/world"
+	"tidemark/e2e/sim/script"
 )
 
 // guestOperations are those of two hosts that are set up as in the KVM guide.
@@ -96,7 +96,7 @@ func (g *generator) startTooEarly(d *directory) {
 // interruptMove lets the destination fail while the guests shut down.
 func (g *generator) interruptMove(*directory) {
 	to := g.other(g.sites, g.primary)
-	g.add("try %s: failover --plan %s -o json &", to, world.Plan)
+	g.add("try %s: failover --plan %s -o json &", to, script.Plan)
 	g.add("wait %dms", 50+g.random.IntN(1500))
 	g.begin(pick(g, "kill ", "stop ")+to, "start "+to)
 	g.add("join")
@@ -104,7 +104,7 @@ func (g *generator) interruptMove(*directory) {
 
 func (g *generator) moveByPlan(*directory) {
 	g.primary = g.other(g.sites, g.primary)
-	g.rehearsed(g.primary, "failover --plan %s -o json", world.Plan)
+	g.rehearsed(g.primary, "failover --plan %s -o json", script.Plan)
 }
 
 // loseHost fails over by force, from a host that is off or only cut off. That may then return for a fail-back.
@@ -119,13 +119,13 @@ func (g *generator) loseHost(*directory) {
 		g.begin("powercut "+lost, "start "+lost)
 	}
 	g.pause()
-	g.rehearsed(g.primary, "failover --plan %s --force -o json", world.Plan)
+	g.rehearsed(g.primary, "failover --plan %s --force -o json", script.Plan)
 	if g.pause(); g.chance(60) {
 		g.add("heal east west\nstart %s", lost)
 		g.add("wait %s\naudit", pick(g, "3s", "40s"))
 		if g.chance(50) {
 			g.primary = lost
-			g.rehearsed(lost, "failback --plan %s -o json", world.Plan)
+			g.rehearsed(lost, "failback --plan %s -o json", script.Plan)
 		}
 	}
 }

@@ -12,6 +12,9 @@ import (
 // FailurePrefix begins the line in which the player reports why a scenario has failed.
 const FailurePrefix = "FAILED "
 
+// Plan is the file, on each hypervisor, of a plan that moves the guests between them.
+const Plan = "/etc/tidemark/plans/vms.toml"
+
 // stepsMax bounds the steps of a scenario, with all repetitions.
 const stepsMax = 1 << 20
 

@@ -13,15 +13,14 @@ import (
 
 	"tidemark/e2e/sim/kernel"
 	"tidemark/e2e/sim/libvirt"
+	"tidemark/e2e/sim/script"
 	"tidemark/internal/device"
 	"tidemark/internal/nbd/nbdclient"
 )
 
 const (
 	// PlanScope is the pool of the guests.
-	PlanScope = "vms"
-	// Plan is the file of a plan that moves them between the hypervisors. Each of those has its own.
-	Plan          = "/etc/tidemark/plans/vms.toml"
+	PlanScope     = "vms"
 	gatewayConfig = "/etc/tidemark/gateway.toml"
 	// watcherDelay lets a new watcher connect to libvirt. Guests that are protected earlier do not pause.
 	watcherDelay = 3 * time.Second
@@ -111,7 +110,7 @@ func (w *World) writePlans() (err error) {
 				plan += fmt.Sprintf("sites.%s.hypervisors = [\"qemu+tcp://%s/system\"]\n", other.Site.Name, other.node.address)
 			}
 		}
-		err = errors.Join(err, hv.node.writeFile(Plan, plan))
+		err = errors.Join(err, hv.node.writeFile(script.Plan, plan))
 	}
 	return err
 }

@@ -193,6 +193,14 @@ func TestProgramHasNoGRPC(t *testing.T) {
 	}
 }
 
+// The simulator builds Tidemark with another runtime. Its command would first have to compile all of it with the usual one.
+func TestSimulatorsCommandHasNoSite(t *testing.T) {
+	out, err := exec.CommandContext(t.Context(), "go", "list", "-deps", module+"e2e/sim").Output()
+	if err != nil || bytes.Contains(out, []byte(module+"events\n")) {
+		t.Errorf("e2e/sim must import only what needs no site (%v):\n%s", err, out)
+	}
+}
+
 func TestTableOfAreasIsTrue(t *testing.T) {
 	used := map[[2]string]bool{}
 	for _, p := range list(t) {
