@@ -7,9 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/chromedp/cdproto/emulation"
-	"github.com/chromedp/chromedp"
-
 	"tidemark/e2e/harness"
 )
 
@@ -102,7 +99,7 @@ func TestDashboard(t *testing.T) {
 	west.Must("dir", "create", hostile)
 	east.Must("mirror", "add", hostile) // without a replica it would need attention
 
-	run(b, chromedp.Navigate("http://"+west.HTTP+"/"))
+	b.open("http://" + west.HTTP + "/")
 	b.awaitText("#feed", "live")
 	b.awaitText(".title", "Nothing needs attention")
 	b.awaitText("#rows", hostile)
@@ -150,9 +147,9 @@ func TestDashboard(t *testing.T) {
 		t.Error("the page did not come back by itself")
 	}
 
-	command(b, emulation.SetScriptExecutionDisabled, emulation.SetScriptExecutionDisabledParams{Value: true})
-	run(b, chromedp.Navigate("http://"+west.HTTP+"/?q=prod"))
-	command(b, emulation.SetScriptExecutionDisabled, emulation.SetScriptExecutionDisabledParams{})
+	b.command("Emulation.setScriptExecutionDisabled", params{"value": true})
+	b.open("http://" + west.HTTP + "/?q=prod")
+	b.command("Emulation.setScriptExecutionDisabled", params{"value": false})
 	if shown := b.text("#rows"); !strings.Contains(shown, "vms/prod/db") || strings.Contains(shown, "onerror") {
 		t.Errorf("without a script, a search for prod shows %q", shown)
 	}

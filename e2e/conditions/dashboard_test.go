@@ -18,8 +18,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/chromedp/chromedp"
-
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/services/journal"
@@ -115,7 +113,7 @@ func TestDashboardScreenshot(t *testing.T) {
 	b := startBrowser(t)
 	east, west := showcase(t)
 
-	run(b, chromedp.Navigate("http://"+east.HTTP+"/"))
+	b.open("http://" + east.HTTP + "/")
 	for _, want := range [][2]string{
 		{"#feed", "live"},
 		{"#facts", "440 GiB provisioned"},
@@ -140,7 +138,7 @@ func TestDashboardScreenshot(t *testing.T) {
 	b.check("overview")
 
 	link := ask[string](b, `[...document.querySelectorAll("#rows a")].find((a) => a.innerText === "vms/prod/db").href`)
-	run(b, chromedp.Navigate(link))
+	b.open(link)
 	for _, want := range [][2]string{
 		{".title", "Nothing needs attention"},
 		{"#images", "kvm1"},
@@ -161,13 +159,13 @@ func TestDashboardScreenshot(t *testing.T) {
 	b.awaitText("#copies", "unheard")
 	b.awaitText(`[data-condition="replica_unheard"]`, "vms/prod/db")
 	b.check("directory-alone")
-	run(b, chromedp.Navigate("http://"+east.HTTP+"/"))
+	b.open("http://" + east.HTTP + "/")
 	b.awaitText("#peers .side.alarm:last-child", "had 1 primary, 3 replicas")
 	b.awaitText("#verdict", "stalled here: vms/office/mail")
 	b.check("overview-alone")
 	b.calm("with both sites, and with one")
 
-	run(b, chromedp.Navigate("http://"+east.HTTP+"/directory?name=vms/new"))
+	b.open("http://" + east.HTTP + "/directory?name=vms/new")
 	b.awaitText(".title", "There is no such directory")
 	east.CreateImage("vms/new/disk", "1GiB")
 	b.awaitText("#images", "disk")
@@ -181,7 +179,7 @@ func (b *browser) saveScreenshot(file, folder string) {
 	if shown := b.text("body"); err != nil || strings.Contains(shown, folder) || strings.Contains(shown, host+":") {
 		b.t.Fatalf("the page names this machine (%v):\n%s", err, shown)
 	}
-	shot, err := png.Decode(bytes.NewReader(run(b, chromedp.FullScreenshot(100))))
+	shot, err := png.Decode(bytes.NewReader(b.picture()))
 	if err != nil {
 		b.t.Fatal(err)
 	}

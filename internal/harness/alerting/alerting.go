@@ -1,31 +1,20 @@
-//go:build long
-
 package alerting
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"fmt"
-	"maps"
 	"os"
-	"slices"
+	"os/exec"
+	"path/filepath"
+	"regexp"
 	"strings"
+	"sync"
 	"time"
 
-	"github.com/prometheus/common/expfmt"
 	"github.com/prometheus/common/model"
-	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/promql"
-	"github.com/prometheus/prometheus/storage"
-	"github.com/prometheus/prometheus/util/annotations"
 	"go.yaml.in/yaml/v3"
-)
-
-const (
-	// stepMin is the interval of scrapes and evaluations. A long phase takes stepsMax longer steps.
-	stepMin  = 15 * time.Second
-	stepsMax = 40
-	// samplesMax bounds one query, as Prometheus does by default.
-	samplesMax = 50_000_000
 )
 
 // Rule is an alert rule.
@@ -68,157 +57,77 @@ type Phase struct {
 type Alert map[string]string
 
 // Firing returns the alerts that fire now, after the phases.
-func Firing(ctx context.Context, rules []Rule, phases ...Phase) (firing []Alert, err error) {
-	e := evaluator{
-		// Every series has a sample at each evaluation, so a short lookback does what Prometheus' stale markers do.
-		engine: promql.NewEngine(promql.EngineOpts{MaxSamples: samplesMax, Timeout: time.Hour, LookbackDelta: stepMin / 2}),
-		series: store{}, active: make([]map[string]time.Time, len(rules)),
-	}
-	at := time.Now()
-	for _, p := range phases {
-		at = at.Add(-p.Lasts)
-	}
-	for _, p := range phases {
-		scraped, err := samplesOf(p.Scrapes)
-		if err != nil {
-			return nil, err
-		}
-		step := max(stepMin, (p.Lasts / stepsMax).Truncate(time.Minute))
-		for range p.Lasts / step {
-			at = at.Add(step)
-			for _, s := range scraped {
-				e.series.add(s.Metric, at, s.F)
-			}
-			if firing, err = e.evaluate(ctx, rules, at); err != nil {
-				return nil, err
-			}
-		}
-		at = at.Add(p.Lasts % step)
-	}
-	return firing, nil
+func Firing(ctx context.Context, rules []Rule, phases ...Phase) ([]Alert, error) {
+	return ask[[]Alert](ctx, "firing", map[string]any{"Rules": rules, "Phases": phases})
 }
 
-// samplesOf returns what Prometheus stores for scrapes: their samples with the target's labels, and `up`.
-func samplesOf(scrapes []Scrape) (all promql.Vector, err error) {
-	for _, s := range scrapes {
-		parser := expfmt.NewTextParser(model.UTF8Validation)
-		families, err := parser.TextToMetricFamilies(strings.NewReader(s.Metrics))
-		if err != nil {
-			return nil, fmt.Errorf("metrics of %s: %w", s.Instance, err)
-		}
-		samples, err := expfmt.ExtractSamples(&expfmt.DecodeOptions{}, slices.Collect(maps.Values(families))...)
-		if err != nil {
-			return nil, fmt.Errorf("metrics of %s: %w", s.Instance, err)
-		}
-		up := &model.Sample{Metric: model.Metric{model.MetricNameLabel: "up"}, Value: 1}
-		if s.Down {
-			up.Value = 0
-		}
-		for _, sample := range append(samples, up) {
-			set := labels.NewBuilder(labels.FromStrings("job", s.Job, "instance", s.Instance))
-			for name, value := range sample.Metric {
-				set.Set(string(name), string(value))
-			}
-			all = append(all, promql.Sample{Metric: set.Labels(), F: float64(sample.Value)})
-		}
-	}
-	return all, nil
+// Selector is a part of an expression that selects series.
+type Selector struct {
+	Name     string
+	Matchers []struct{ Label, Operator, Value string }
 }
 
-// evaluator does what a group of Prometheus' rule manager does, whose package needs most of the server.
-type evaluator struct {
-	engine *promql.Engine
-	series store
-	active []map[string]time.Time // for each rule: since when each of its alerts is pending or firing
+// Selectors parses an expression, and returns its selectors.
+func Selectors(ctx context.Context, expression string) ([]Selector, error) {
+	return ask[[]Selector](ctx, "selectors", expression)
 }
 
-// evaluate evaluates the rules in order. Each sees the series ALERTS of those before it.
-func (e evaluator) evaluate(ctx context.Context, rules []Rule, at time.Time) (firing []Alert, err error) {
-	for i, rule := range rules {
-		found, err := e.query(ctx, rule.Expr, at)
-		if err != nil {
-			return nil, fmt.Errorf("rule %s: %w", rule.Alert, err)
+// Matches reports whether a series has the selected labels, whatever its name.
+func (s Selector) Matches(series model.LabelSet) bool {
+	for _, m := range s.Matchers {
+		pattern := m.Value
+		if !strings.HasSuffix(m.Operator, "~") {
+			pattern = regexp.QuoteMeta(pattern)
 		}
-		active := map[string]time.Time{}
-		for _, metric := range found {
-			set := labels.NewBuilder(metric).Del(model.MetricNameLabel).Set("alertname", rule.Alert)
-			for name, value := range rule.Labels {
-				set.Set(name, value)
-			}
-			id := set.Labels().String()
-			if _, twice := active[id]; twice {
-				return nil, fmt.Errorf("rule %s has two alerts with the labels %s", rule.Alert, id)
-			}
-			since, known := e.active[i][id]
-			if !known {
-				since = at
-			}
-			active[id] = since
-			state := "pending"
-			if at.Sub(since) >= time.Duration(rule.For) {
-				state, firing = "firing", append(firing, set.Labels().Map())
-			}
-			e.series.add(set.Set(model.MetricNameLabel, "ALERTS").Set("alertstate", state).Labels(), at, 1)
-		}
-		e.active[i] = active
-	}
-	return firing, nil
-}
-
-func (e evaluator) query(ctx context.Context, expression string, at time.Time) (found []labels.Labels, err error) {
-	queryable := &storage.MockQueryable{MockQuerier: &storage.MockQuerier{SelectMockFunction: e.series.selectSeries}}
-	q, err := e.engine.NewInstantQuery(ctx, queryable, nil, expression, at)
-	if err != nil {
-		return nil, fmt.Errorf("parse: %w", err)
-	}
-	defer q.Close()
-	vector, err := q.Exec(ctx).Vector()
-	if err != nil {
-		return nil, fmt.Errorf("evaluate: %w", err)
-	}
-	for _, sample := range vector {
-		found = append(found, sample.Metric)
-	}
-	return found, nil
-}
-
-// store has series by their labels.
-type store map[string]promql.Series
-
-func (s store) add(set labels.Labels, at time.Time, value float64) {
-	id := set.String()
-	s[id] = promql.Series{Metric: set, Floats: append(s[id].Floats, promql.FPoint{T: at.UnixMilli(), F: value})}
-}
-
-func (s store) selectSeries(_ bool, _ *storage.SelectHints, matchers ...*labels.Matcher) storage.SeriesSet {
-	found := &seriesSet{}
-	for _, series := range s {
-		if labels.Selector(matchers).Matches(series.Metric) {
-			found.left = append(found.left, series)
+		found := regexp.MustCompile("^(?s:" + pattern + ")$").MatchString(string(series[model.LabelName(m.Label)]))
+		if m.Label != model.MetricNameLabel && found == strings.HasPrefix(m.Operator, "!") {
+			return false
 		}
 	}
-	return found
-}
-
-type seriesSet struct {
-	at   promql.Series
-	left []promql.Series
-}
-
-// Next implements [storage.SeriesSet].
-func (s *seriesSet) Next() bool {
-	if len(s.left) == 0 {
-		return false
-	}
-	s.at, s.left = s.left[0], s.left[1:]
 	return true
 }
 
-// At implements [storage.SeriesSet].
-func (s *seriesSet) At() storage.Series { return promql.NewStorageSeries(s.at) }
+// program builds the command promql, and returns its path in Go's cache.
+var program = sync.OnceValues(func() (string, error) { //nolint:gochecknoglobals // one build for all tests
+	root, err := output(exec.Command("go", "list", "-m", "-f", "{{.Dir}}"))
+	if err != nil {
+		return "", err
+	}
+	build := exec.Command("go", "tool", "-C", filepath.Join(root, "internal/harness/alerting/promql"), "-n", "promql")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0", "GOGC=400")
+	return output(build)
+})
 
-// Err implements [storage.SeriesSet].
-func (*seriesSet) Err() error { return nil }
+// Build builds the engine now. Otherwise its first use does, which may take minutes.
+func Build() error {
+	_, err := program()
+	return err
+}
 
-// Warnings implements [storage.SeriesSet].
-func (*seriesSet) Warnings() annotations.Annotations { return nil }
+func ask[Out any](ctx context.Context, verb string, in any) (out Out, err error) {
+	path, err := program()
+	if err != nil {
+		return out, err
+	}
+	request, err := json.Marshal(in)
+	if err != nil {
+		return out, err
+	}
+	cmd := exec.CommandContext(ctx, path, verb)
+	cmd.Stdin = bytes.NewReader(request)
+	reply, err := output(cmd)
+	if err == nil {
+		err = json.Unmarshal([]byte(reply), &out)
+	}
+	return out, err
+}
+
+func output(cmd *exec.Cmd) (string, error) {
+	var messages strings.Builder
+	cmd.Stderr = &messages
+	out, err := cmd.Output()
+	if err != nil {
+		return "", fmt.Errorf("%s: %w: %s", cmd, err, &messages)
+	}
+	return strings.TrimSpace(string(out)), nil
+}

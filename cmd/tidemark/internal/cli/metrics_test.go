@@ -16,6 +16,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -23,18 +24,17 @@ import (
 	dto "github.com/prometheus/client_model/go"
 	"github.com/prometheus/common/expfmt"
 	"github.com/prometheus/common/model"
-	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/promql/parser"
 	"go.yaml.in/yaml/v3"
 
 	"tidemark/internal/admin"
+	"tidemark/internal/harness/alerting"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
 )
 
 // scrape is what a process exports, by the names of series.
-type scrape map[string][]labels.Labels
+type scrape map[string][]model.LabelSet
 
 // values is a sample, by its name and labels in PromQL's form.
 type values map[string]float64
@@ -59,12 +59,10 @@ func (s scrape) take(t *testing.T, address string) values {
 	all := values{}
 	for name, f := range families {
 		for _, m := range f.GetMetric() {
-			b := labels.NewScratchBuilder(4)
+			set := model.LabelSet{}
 			for _, l := range m.GetLabel() {
-				b.Add(l.GetName(), l.GetValue())
+				set[model.LabelName(l.GetName())] = model.LabelValue(l.GetValue())
 			}
-			b.Sort()
-			set := b.Labels()
 			names := []string{name}
 			if f.GetType() == dto.MetricType_HISTOGRAM {
 				names = []string{name + "_bucket", name + "_count", name + "_sum"}
@@ -82,20 +80,18 @@ func (s scrape) take(t *testing.T, address string) values {
 // selectors selects something that is exported.
 func (s scrape) checkExpression(t *testing.T, where, expression string) {
 	t.Helper()
-	parsed, err := parser.NewParser(parser.Options{}).ParseExpr(expression)
+	selectors, err := alerting.Selectors(t.Context(), expression)
 	if err != nil {
 		t.Errorf("%s: %v", where, err)
-		return
 	}
-	parser.Inspect(parsed, func(n parser.Node, _ []parser.Node) error {
-		if v, ok := n.(*parser.VectorSelector); ok && !s.selects(v) {
-			t.Errorf("%s: no exported series matches %s", where, v)
+	for _, v := range selectors {
+		if !s.selects(v) {
+			t.Errorf("%s: no exported series matches %v", where, v)
 		}
-		return nil
-	})
+	}
 }
 
-func (s scrape) selects(v *parser.VectorSelector) bool {
+func (s scrape) selects(v alerting.Selector) bool {
 	name := v.Name
 	switch {
 	case name == "up", name == "ALERTS": // Prometheus makes them
@@ -105,16 +101,7 @@ func (s scrape) selects(v *parser.VectorSelector) bool {
 	case name == "tidemark_condition": // a healthy site exports only the counts
 		name = "tidemark_conditions"
 	}
-	for _, series := range s[name] {
-		all := true
-		for _, m := range v.LabelMatchers {
-			all = all && (m.Name == model.MetricNameLabel || m.Matches(series.Get(m.Name)))
-		}
-		if all {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(s[name], v.Matches)
 }
 
 // What alert rules, the dashboard for Grafana and the handbook name is exported by sites that run,
@@ -289,7 +276,7 @@ func checkRules(t *testing.T, all scrape) {
 		}
 	}
 	for _, m := range regexp.MustCompile("`(tidemark_[a-z_]+)`").FindAllStringSubmatch(handbook, -1) {
-		if !all.selects(&parser.VectorSelector{Name: m[1]}) && len(all[m[1]+"_count"]) == 0 {
+		if !all.selects(alerting.Selector{Name: m[1]}) && len(all[m[1]+"_count"]) == 0 {
 			t.Errorf("the manual names %s, which is not exported", m[1])
 		}
 	}
