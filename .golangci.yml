@@ -3,7 +3,6 @@
 version: "2"
 
 run:
-  timeout: 10m
   build-tags: [long, testtimeouts]
 
 linters:
@@ -20,7 +19,7 @@ linters:
     - gochecknoinits
     - gochecksumtype
     - godoclint
-    - govet
+    - govet # with all analysers of go vet, which the CI does not run besides
     - ineffassign
     - interfacebloat
     - nilerr
