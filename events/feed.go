@@ -9,7 +9,7 @@ const (
 	feedFrameKind   = "feed"
 	feedFrameFields = 6
 	feedItemFields  = 6
-	// sharedFrameFields is for a frame with [FeedFrame.Shared]. Earlier releases ignore the further fields.
+	// sharedFrameFields is for a frame with [FeedFrame.Shared].
 	sharedFrameFields = 8
 )
 
@@ -23,8 +23,7 @@ type FeedFrame struct {
 	// Waited is set if flow control delayed the frame: with a larger window it would have been sent earlier.
 	Waited bool
 	Items  []byte // consecutive results of [FeedItem.Append]
-	// Shared is set by a source that divides the bytes of each frame among the directories that have data to send. Up
-	// to release 0.5.0, the directories of a source take turns at sending whole messages.
+	// Shared says that the frame has Queued and Crowded. Only a source's final frame, which ends its feeds, lacks them.
 	Shared bool
 	// Queued is how many feeds had more to send after this frame. Crowded is set if some of those feeds wait for their
 	// turn to read their journal at the source, and so have no data in the frames. Both are sent only with Shared.

@@ -42,6 +42,7 @@ const (
 	Stale           Reason = "stale"            // a policy service without a quorum has refused from its last state
 	HasSnapshots    Reason = "has_snapshots"    // an image cannot be removed for them
 	UnreadableToken Reason = "unreadable_token" // a peer's token is cut off, or of a later release
+	MirroringOff    Reason = "mirroring_off"    // the site that answers has disabled mirroring of the pool
 	TooLarge        Reason = "too_large"        // the answer exceeds one message
 )
 

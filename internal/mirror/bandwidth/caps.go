@@ -43,7 +43,7 @@ type report struct {
 	Node string `json:"node"`
 	Peer string `json:"peer"` // its UUID
 	Used rates  `json:"used"`
-	// Queued is how many of its feeds have more to send. Release 0.5.0 does not say.
+	// Queued is how many of its feeds have more to send.
 	Queued int64 `json:"queued,omitempty"`
 	at     time.Time
 }

@@ -60,15 +60,34 @@ type sourceState struct {
 	lastSeen                time.Time // when the last frame arrived; zero: none has
 	since                   time.Time // when it was first sent a request
 	ackedAt                 time.Time
-	// shared, queued and crowded are the fields of those names in the last [events.FeedFrame].
-	shared, crowded bool
-	queued          int
+	// queued and crowded are the fields of those names in the last [events.FeedFrame].
+	queued  int
+	crowded bool
 	throttle
 }
 
 // overdue reports whether this process has sent the source no acknowledgement for so long that this process must have
 // been suspended. The frames that have waited in its socket are then old, and the source may have given up sending.
 func (s *sourceState) overdue() bool { return time.Since(s.ackedAt) > paceTimeout/2 }
+
+// continuesWith reports whether frame is the source's next one, and is not too old to be trusted.
+func (s *sourceState) continuesWith(frame events.FeedFrame) bool {
+	isNext := s.lastSeen.IsZero() || int64(frame.At) == s.received
+	return isNext && !s.overdue()
+}
+
+// advance records the arrival of the source's next frame, of size bytes. feeds bounds how many it can have queued.
+func (s *sourceState) advance(frame events.FeedFrame, size, feeds int) {
+	s.lastSeen = time.Now()
+	s.received = int64(frame.At) + int64(size)
+	s.crowded = frame.Crowded
+	s.queued = int(min(uint64(frame.Queued), uint64(feeds)))
+	// A source builds a frame after its wait, so even the first frame that has waited can bring late heads.
+	// [Feed.heldSince] must know of the wait before they are delivered. The source's very first frame has no late heads.
+	if frame.Waited && !s.headsAt.IsZero() {
+		s.waitedAt = s.lastSeen
+	}
+}
 
 // NewClient returns a client that receives feeds over nc. window bounds the bytes in flight, and is shared with the
 // other traffic over the same link. lane enforces the peer's bandwidth cap, and may be nil.
@@ -180,23 +199,36 @@ func (c *Client) receive(msg *nats.Msg) {
 		return
 	}
 
+	src, continues := c.recordFrame(msg.Reply, frame, len(msg.Data))
+	if !continues {
+		c.dropSource(msg.Reply, fmt.Errorf("a part of what was sent did not arrive: %w", ErrLost))
+		return
+	}
+	delivered, err := c.deliverAll(frame)
+	if err != nil {
+		c.dropSource(msg.Reply, err)
+		return
+	}
+
 	c.mu.Lock()
-	src := c.ensureSource(msg.Reply)
-	gap := !src.lastSeen.IsZero() && int64(frame.At) != src.received
-	lost := gap || src.overdue()
-	before := src.lastSeen
-	if !lost {
-		c.charge(src, len(msg.Data))
-		src.lastSeen = time.Now()
-		src.received = int64(frame.At) + int64(len(msg.Data))
-		src.shared = frame.Shared
-		src.crowded = frame.Crowded
-		src.queued = int(min(uint64(frame.Queued), uint64(len(c.feeds))))
-		// A source that shares by bytes builds a frame after its wait, so even the first frame that has waited can bring
-		// late heads. [Feed.heldSince] must know of the wait before they are delivered.
-		if frame.Shared && frame.Waited && !before.IsZero() {
-			src.waitedAt = src.lastSeen
-		}
+	src.dateHeads(frame.Waited, delivered.roomLeft)
+	c.mu.Unlock()
+	if len(delivered.strays) == 0 {
+		c.sendPace(src, nil)
+		return
+	}
+	c.sendPace(src, func(pace *api.FeedPace) { pace.End = delivered.strays })
+}
+
+// recordFrame accounts for a frame of size bytes: at its source, which pace identifies, under the peer's cap, and in
+// the link's window. continues is false if earlier frames of that source may be lost.
+func (c *Client) recordFrame(pace string, frame events.FeedFrame, size int) (src *sourceState, continues bool) {
+	c.mu.Lock()
+	src = c.ensureSource(pace)
+	continues = src.continuesWith(frame)
+	if continues {
+		c.charge(src, size)
+		src.advance(frame, size, len(c.feeds))
 	}
 	queued := c.queuedBeside(nil)
 	c.mu.Unlock()
@@ -205,42 +237,36 @@ func (c *Client) receive(msg *nats.Msg) {
 	// frame.Waited says that the source had to delay the frame. That shows that the link's window is too small, unless the
 	// bandwidth cap allows at most half of that window, and so has caused the delay.
 	waitedForLink := frame.Waited && c.window.Left()/2 < c.cappedWindow()
-	c.window.recordFrame(len(msg.Data), waitedForLink, queued > 0)
-	if lost {
-		c.dropSource(msg.Reply, fmt.Errorf("a part of what was sent did not arrive: %w", ErrLost))
-		return
-	}
+	c.window.recordFrame(size, waitedForLink, queued > 0)
+	return src, continues
+}
 
-	var strays []uint32 // feeds that are unknown here
-	items, err := c.unpack.unpack(frame)
-	// roomLeft means that the source has left no head out of this frame for lack of room. That is so if the frame is small.
+// delivery is what the items of a frame have shown.
+type delivery struct {
+	strays []uint32 // the feeds that are unknown here, in order
+	// roomLeft means that the source has left no head out of the frame for lack of room. That is so if the frame is small.
 	// It is also so if the frame has a piece of a journal message, because the source packs all heads before any piece.
-	roomLeft := len(items) < frameMin
-	if err == nil {
-		err = events.FeedItems(items, func(i events.FeedItem) error {
-			roomLeft = roomLeft || i.Kind == events.FeedPiece
-			known, err := c.deliver(i)
-			if !known && i.Kind != events.FeedEnd {
-				strays = append(strays, i.Feed)
-			}
-			return err
-		})
-	}
-	if err != nil {
-		c.dropSource(msg.Reply, err)
-		return
-	}
+	roomLeft bool
+}
 
-	c.mu.Lock()
-	src.dateHeads(frame, before, roomLeft)
-	c.mu.Unlock()
-	if len(strays) == 0 {
-		c.sendPace(src, nil)
-		return
+// deliverAll passes each item of a frame to its feed.
+func (c *Client) deliverAll(frame events.FeedFrame) (d delivery, err error) {
+	items, err := c.unpack.unpack(frame)
+	if err != nil {
+		return d, err
 	}
-	slices.Sort(strays)
-	strays = slices.Compact(strays)
-	c.sendPace(src, func(pace *api.FeedPace) { pace.End = strays })
+	d.roomLeft = len(items) < frameMin
+	err = events.FeedItems(items, func(i events.FeedItem) error {
+		d.roomLeft = d.roomLeft || i.Kind == events.FeedPiece
+		known, err := c.deliver(i)
+		if !known && i.Kind != events.FeedEnd {
+			d.strays = append(d.strays, i.Feed)
+		}
+		return err
+	})
+	slices.Sort(d.strays)
+	d.strays = slices.Compact(d.strays)
+	return d, err
 }
 
 // deliver passes one item of a frame to the feed that the item names, and reports whether that feed is known here. A
@@ -282,7 +308,7 @@ func (c *Client) handleItem(f *Feed, i events.FeedItem) error {
 			return fmt.Errorf("the end of a feed: %w: %w", events.ErrCorrupt, err)
 		}
 		c.drop(f)
-		f.end(&fault.Error{Code: why.Code, Message: why.Message})
+		f.end(&fault.Error{Code: why.Code, Reason: why.Reason, Message: why.Message})
 	}
 	return nil
 }
@@ -354,7 +380,7 @@ func (c *Client) shareOf(src *sourceState, window int64) int64 {
 	own := max(src.queued, 1)
 	share := float64(own) / float64(own+c.queuedBeside(src))
 	least := int64(2 * frameMin)
-	if src.shared && src.queued == 0 { // src reports no waiting feeds: leave it room to send a small write at once
+	if src.queued == 0 { // src reports no waiting feeds: leave it room to send a small write at once
 		least = min(window, creditBytes)
 	}
 	return max(int64(share*float64(window)), least)
@@ -364,12 +390,8 @@ func (c *Client) shareOf(src *sourceState, window int64) int64 {
 // which may be nil, and the processes that have been silent for a while. The caller holds c.mu.
 func (c *Client) queuedBeside(except *sourceState) (n int) {
 	for _, src := range c.sources {
-		switch {
-		case src == except || time.Since(src.lastSeen) >= paceInterval:
-		case src.shared: // the process reports the number in each frame
+		if src != except && time.Since(src.lastSeen) < paceInterval {
 			n += src.queued
-		case src.received > src.acked: // an older release does not report it, so a busy process counts as one feed
-			n++
 		}
 	}
 	return n

@@ -171,7 +171,7 @@ func TestExpiringJournalIsNotReopened(t *testing.T) {
 	}
 }
 
-// An empty journal tells a follower that is further where the source stands, in a way that release 0.2.0 ignores.
+// An empty journal tells a follower that is further where the source stands.
 func TestEmptyJournalSaysWhereItsReplicaStands(t *testing.T) {
 	t.Parallel()
 	s := newSource(t)

@@ -179,8 +179,7 @@ func (j *Journal) locateMark(ctx context.Context, mark, applied events.Mark, rep
 	switch {
 	case err == nil && applied.Position < mark.Position:
 		// The follower is ahead of this copy, but Find accepts any mark if the journal is empty. In that case, set End to
-		// show the follower that it is ahead. The relation stays FeedContinues, because a follower of release 0.2.0 that
-		// resumes its feed would report FeedShorter as a split brain.
+		// show the follower that it is ahead.
 		state, err := j.log.State(ctx)
 		if err == nil && state.Last < state.First {
 			reply.End = applied

@@ -146,7 +146,7 @@ func (s *sender) end(f *feed, why *fault.Error) {
 
 // encodeRefusal encodes the error that ends a feed.
 func encodeRefusal(why *fault.Error) []byte {
-	data, _ := json.Marshal(rpc.Refusal{Code: why.Code, Message: why.Error()}) // strings always encode
+	data, _ := json.Marshal(rpc.Refusal{Code: why.Code, Message: why.Error(), Reason: fault.ReasonOf(why)}) // strings always encode
 	return data
 }
 

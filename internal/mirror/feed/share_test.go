@@ -121,9 +121,9 @@ func TestSyncsGoOnAfterABurst(t *testing.T) {
 func TestSourcesShareByTheirFeeds(t *testing.T) {
 	t.Parallel()
 	now := time.Now().Add(time.Hour) // however slow this machine is
-	one, three := &sourceState{shared: true, queued: 1, lastSeen: now}, &sourceState{shared: true, queued: 3, lastSeen: now}
-	light := &sourceState{shared: true, lastSeen: now, received: 1}
-	gone := &sourceState{shared: true, queued: 9, lastSeen: time.Now().Add(-paceInterval)}
+	one, three := &sourceState{queued: 1, lastSeen: now}, &sourceState{queued: 3, lastSeen: now}
+	light := &sourceState{lastSeen: now, received: 1}
+	gone := &sourceState{queued: 9, lastSeen: time.Now().Add(-paceInterval)}
 	c := &Client{sources: map[string]*sourceState{"one": one, "three": three, "light": light, "gone": gone}}
 	for src, want := range map[*sourceState]int64{one: 250_000, three: 750_000, light: 200_000} {
 		if got := c.shareOf(src, 1_000_000); got != want {

@@ -4,13 +4,11 @@ import (
 	"context"
 	"math"
 	"time"
-
-	"tidemark/events"
 )
 
 // throttle is the state of one sending process (a source) under the peer's bandwidth cap. Frames are delivered as they
-// arrive, but are acknowledged only when the cap's rate limiter, the lane, has allowed their bytes. So a source of any
-// release slows down, and traffic below the cap is not delayed.
+// arrive, but are acknowledged only when the cap's rate limiter, the lane, has allowed their bytes. So the source
+// slows down, and traffic below the cap is not delayed.
 type throttle struct {
 	pending int64 // bytes that were received, and that the lane has yet to allow
 	paying  bool  // [Client.pay] runs
@@ -33,11 +31,10 @@ func (c *Client) cappedWindow() int64 {
 }
 
 // cappedWindowOf returns how many bytes the sending process src may have in flight under the peer's bandwidth cap, or
-// math.MaxInt64 if there is no cap. A process normally gets its share of the total. But a process of release 0.5.0 or
-// earlier, which does not report how many of its feeds wait, gets the whole amount. The caller holds c.mu.
+// math.MaxInt64 if there is no cap. A process gets its share of the total. The caller holds c.mu.
 func (c *Client) cappedWindowOf(src *sourceState) int64 {
 	window := c.cappedWindow()
-	if !src.shared || window == math.MaxInt64 {
+	if window == math.MaxInt64 {
 		return window
 	}
 	return c.shareOf(src, window)
@@ -101,19 +98,13 @@ func (s *sourceState) taken(window int64) (bytes int64, urgent bool) {
 // dateHeads is called for each frame from a sending process (the source). It updates s.headsAt, the time up to which
 // the source's heads are known to have arrived. A head says how far a journal reaches. A source holds heads back if its
 // previous frame had to wait for flow control, or if the frame is full. So after the first frame, only a frame for which
-// neither is true advances headsAt. dateHeads also records whether this frame had to wait.
-//
-// before is the arrival time of the previous frame, or zero for the first frame. roomLeft means that heads have not
-// filled this frame.
-func (s *sourceState) dateHeads(frame events.FeedFrame, before time.Time, roomLeft bool) {
+// neither is true advances headsAt. waited says that this frame had to wait, and roomLeft that heads have not filled it.
+func (s *sourceState) dateHeads(waited, roomLeft bool) {
 	hasAllHeads := roomLeft && !s.waited // the frame has all heads that were queued when the source built it
-	switch {
-	case before.IsZero(), hasAllHeads && (frame.Shared || !frame.Waited):
+	if hasAllHeads || s.headsAt.IsZero() {
 		s.headsAt = s.lastSeen
-	case hasAllHeads: // up to release 0.5.0, a source builds a frame before it waits, so these heads are older
-		s.headsAt = before
 	}
-	s.waited = frame.Waited
+	s.waited = waited
 	if s.waited {
 		s.waitedAt = s.lastSeen
 	}
@@ -143,33 +134,26 @@ func (f *Feed) MayWaitForOthers() bool {
 
 // CapHoldsBack reports whether the peer's bandwidth cap explains why the given number of bytes of the feed's journal
 // have not arrived. That is so if the source has more to send than the cap allows, and those bytes need more than a
-// second at this feed's share of the cap. A source of release 0.5.0 or earlier sends whole messages in turn, so there
-// even a few bytes wait for the other feeds.
+// second at this feed's share of the cap.
 func (f *Feed) CapHoldsBack(bytes uint64) bool {
-	shared, exceeds := f.exceedsShare(bytes, f.client.lane.Rate())
-	return f.Throttled() && (!shared || exceeds)
+	return f.Throttled() && f.exceedsShare(bytes, f.client.lane.Rate())
 }
 
 // LinkHoldsBack reports whether a saturated link without a bandwidth cap explains why the given number of bytes of the
 // feed's journal have not arrived. That is so if those bytes need more than a second at this feed's share of the link.
-// It is always false for a source of release 0.5.0 or earlier, which does not divide the link evenly among its feeds.
 func (f *Feed) LinkHoldsBack(bytes uint64) bool {
-	shared, exceeds := f.exceedsShare(bytes, f.client.window.Rate())
-	return f.client.lane.Rate() == 0 && f.sourceWaits() && shared && exceeds
+	return f.client.lane.Rate() == 0 && f.sourceWaits() && f.exceedsShare(bytes, f.client.window.Rate())
 }
 
-// exceedsShare reports in exceeds whether the given bytes need more than a second at this feed's share of rate. rate is
+// exceedsShare reports whether the given bytes need more than a second at this feed's share of rate. rate is
 // in bytes per second, and is divided evenly among the feeds that have data waiting. A rate of zero is unknown, and is
-// never exceeded. shared reports whether the feed's source really divides the bandwidth in that way, which releases up
-// to 0.5.0 do not.
-func (f *Feed) exceedsShare(bytes uint64, rate float64) (shared, exceeds bool) {
+// never exceeded.
+func (f *Feed) exceedsShare(bytes uint64, rate float64) bool {
 	f.client.mu.Lock()
 	defer f.client.mu.Unlock()
 	// With nil, queuedBeside counts the waiting feeds of all sources.
 	share := rate / float64(max(f.client.queuedBeside(nil), 1))
-	shared = f.source != nil && f.source.shared
-	exceeds = share > 0 && float64(bytes) > share
-	return shared, exceeds
+	return share > 0 && float64(bytes) > share
 }
 
 // heldSince returns since when the source may have held back a head that is arriving now. A head says how far the

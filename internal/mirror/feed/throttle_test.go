@@ -17,10 +17,9 @@ func TestHeadDelay(t *testing.T) {
 	for i, c := range []struct {
 		waited, roomLeft bool
 		seconds          float64
-	}{{false, true, 0}, {true, true, 1}, {true, true, 2}, {false, true, 3}, {false, false, 4}, {false, true, 0}} {
-		before := src.lastSeen
+	}{{false, true, 0}, {true, true, 0}, {true, true, 1}, {false, true, 2}, {false, false, 3}, {false, true, 0}} {
 		src.lastSeen = time.Unix(int64(i), 0)
-		src.dateHeads(events.FeedFrame{Waited: c.waited}, before, c.roomLeft)
+		src.dateHeads(c.waited, c.roomLeft)
 		if got := f.headDelay().Seconds(); got != c.seconds {
 			t.Errorf("frame %d: %v s, want %v", i, got, c.seconds)
 		}
@@ -62,15 +61,11 @@ func TestQuietSourceGetsOneFrame(t *testing.T) {
 	}
 }
 
-// Under a cap, a few bytes wait long only at a source that sends whole messages in turn.
 func TestCapHoldsBack(t *testing.T) {
 	now := time.Now().Add(time.Hour) // however slow this machine is
 	src := &sourceState{queued: 4, lastSeen: now, waitedAt: now}
 	f := &Feed{client: &Client{lane: bandwidth.NewLane(4000), sources: map[string]*sourceState{"": src}}, source: src}
-	if !f.CapHoldsBack(1) {
-		t.Error("an earlier release is believed to share by bytes")
-	}
-	if src.shared = true; f.CapHoldsBack(1000) || !f.CapHoldsBack(1001) {
+	if f.CapHoldsBack(1000) || !f.CapHoldsBack(1001) {
 		t.Error("the bound is not a second of an equal share")
 	}
 }

@@ -172,7 +172,7 @@ func TestSettledWindowKeepsItsSizeAfterALull(t *testing.T) {
 	}
 }
 
-// Other traffic, such as a site of release 0.5.0 that fills the way back, adds a queue that no smaller window shortens.
+// Other traffic, such as some that fills the way back, adds a queue that no smaller window shortens.
 func TestWindowRecoversFromAForeignQueue(t *testing.T) {
 	t.Parallel()
 	const rate, delay = 12.5e6, 50 * time.Millisecond

@@ -153,6 +153,10 @@ func (a *attempts) begin() {
 	})
 }
 
+// pullBytes is how much of a journal is requested from JetStream at a time, as for a source below [events.LevelPasses].
+// By default, a NATS server drops a client that does not receive that within ten seconds.
+const pullBytes = 4 << 20
+
 // connect makes one attempt to connect to the NATS server at url, with the settings in to. ctx bounds only the attempt.
 // The connection never reconnects, and counts the bytes that it receives.
 func connect(ctx context.Context, to address, url string) (*Wire, error) {

@@ -25,7 +25,7 @@ const headStart = 300 * time.Millisecond
 func Addresses(list string) []string {
 	all := strings.Split(list, ",")
 	for i, one := range all {
-		all[i] = strings.TrimSuffix(strings.TrimSpace(one), "/")
+		all[i] = strings.TrimSuffix(strings.TrimSpace(one), "/") // releases up to 0.6.0 have stored a slash in some lists
 	}
 	return all
 }
@@ -48,7 +48,7 @@ func List(addresses []string, bytesMax int) string {
 	for len(all) > 1 && len(strings.Join(all, ",")) >= bytesMax {
 		all = all[:len(all)-1]
 	}
-	return parsableAsOneURL(strings.Join(all, ","))
+	return strings.Join(all, ",")
 }
 
 func isLoopback(address string) bool {

@@ -192,8 +192,8 @@ func ClassifyDialError(err error, whose string) *fault.Error {
 // errDenied ends a request that the other site's NATS does not permit.
 var errDenied = errors.New("its NATS does not permit this request")
 
-// Denied reports whether a context from [Dialer.Visit] ended because the other site did not permit a request: release
-// 0.1.0 does not support it, or this site is no longer a peer there.
+// Denied reports whether a context from [Dialer.Visit] ended because the other site did not permit a request, as
+// when this site is no longer a peer there.
 func Denied(ctx context.Context) bool { return errors.Is(context.Cause(ctx), errDenied) }
 
 // connectTimeout is how long another site's NATS may be silent while this site connects.

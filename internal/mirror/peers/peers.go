@@ -98,7 +98,8 @@ func (p *Peers) Check(pool, site string) error {
 		return fault.New(fault.Denied, "this site is no peer of pool %s there", pool)
 	}
 	if !p.enabled[pool] {
-		return fault.New(fault.NotReady, "mirroring of pool %s is disabled there", pool)
+		// Release 0.6.0 recognises the refusal by its last three words.
+		return fault.New(fault.NotReady, "mirroring of pool %s is disabled there", pool).Because(fault.MirroringOff)
 	}
 	return nil
 }
