@@ -38,13 +38,12 @@ type ObjectPart struct {
 	Same []byte
 	// Good and Bad, in part 0 and in the form of Blocks, mark the blocks that have passed and failed their checksums at
 	// the sender. The others are unproven. Expected has the checksum that each bad block should have, in order: 32 bits,
-	// little-endian. Releases up to 0.2.0 cannot read a part that has any of the three.
+	// little-endian.
 	Good, Bad, Expected []byte
 }
 
 // Encode returns the part of an object as a msgpack message, which ends with a checksum like a journal message.
-// Releases have added fields to the end of this message, and Encode writes the shortest form that holds the part's
-// content.
+// It writes the shortest form that holds the part's content.
 func (p ObjectPart) Encode() []byte {
 	const otherBytes = 128 // for the numbers, the headers and the checksum
 	payload := len(p.Data) + len(p.Blocks) + len(p.Hidden) + len(p.Same) + len(p.Good) + len(p.Bad) + len(p.Expected)
@@ -99,7 +98,7 @@ func DecodeObjectPart(msg []byte) (*ObjectPart, error) {
 	fields := objectPartFields
 	peek := reader{b: msg}
 	switch n := peek.array(); n {
-	case firstObjectPartFields, secondObjectPartFields, thirdObjectPartFields: // an earlier wire form
+	case firstObjectPartFields, secondObjectPartFields, thirdObjectPartFields: // a shorter wire form
 		fields = n
 	}
 	r, _, err := openJournalMessage(msg, objectPartKind, fields)

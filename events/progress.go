@@ -33,17 +33,16 @@ type PositionCommitted struct {
 	// Idle is how long the client has lagged without committing anything, as measured by the owner. The owner publishes it
 	// periodically on the client's behalf. It is zero in the client's own reports.
 	Idle time.Duration `json:"idle,omitempty"` // nanoseconds
-	// Reads is the revision that the client and all its followers can read.
+	// Reads is the revision that the client can read. An owner of release 0.6.0 logs no entry of a later one.
 	Reads Revision `json:"reads,omitempty"`
 	// Copying is set if the client was admitted for a first sync or a resync, and has committed nothing since. It stays set
-	// while the client reports for the new copy of a resync, except with releases up to 0.5.0.
+	// while the client reports for the new copy of a resync.
 	Copying bool `json:"copying,omitempty"`
-	// LagAllowed is the lag that the client's own settings allow: its delay and its target RPO. Release 0.1.0 does not
-	// report it.
+	// LagAllowed is the lag that the client's own settings allow: its delay and its target RPO.
 	LagAllowed time.Duration `json:"lag_allowed,omitempty"` // nanoseconds
-	// Starts are the history starts of the client and all its followers. Releases up to 0.2.0 do not report them.
+	// Starts are the history starts of the client and all its followers.
 	Starts HistoryStarts `json:"history_starts,omitempty"`
-	// Quarantined is set if an image of the client lacks entries before Mark. Releases up to 0.3.0 do not report it.
+	// Quarantined is set if an image of the client lacks entries before Mark.
 	Quarantined bool `json:"quarantined,omitempty"`
 }
 
@@ -62,7 +61,7 @@ type PositionsFenced struct {
 func (f *PositionsFenced) Seat() SeatID { return SeatID{f.Directory, f.Node} }
 
 // HeadAdvanced reports the head of a directory's journal: how far it is logged and safe. The host publishes it when it
-// changes, and once a second while there is a follower of release 0.1.0. It is not stored.
+// changes. It is not stored.
 type HeadAdvanced struct {
 	Directory DirectoryID `json:"directory"`
 	Logged    Mark        `json:"logged"`
@@ -79,15 +78,15 @@ type HeadAdvanced struct {
 	// Confirm is set if flushes wait until a follower at another site has reported how far its own journal is safe.
 	Confirm bool `json:"confirm,omitempty"`
 	// Confirmed is set if the only follower at another site has confirmed every answered flush, and all further ones wait
-	// for it. It is how far that follower has confirmed. Releases up to 0.4.0 do not send it.
+	// for it. It is how far that follower has confirmed.
 	Confirmed Position `json:"confirmed,omitempty"`
 	// Origin is the primary's head. A replica forwards it, whether it follows the primary directly or through other sites.
 	// It is nil at a primary, and if the history has no primary.
 	Origin *Origin `json:"origin,omitempty"`
 	At     Instant `json:"at"`
-	// Reads is the revision that the sender and all its followers can read. Releases up to 0.3.0 do not send it.
+	// Reads is the revision that the sender can read. A follower of release 0.6.0 needs it once it is promoted.
 	Reads Revision `json:"reads,omitempty"`
-	// Successor is set while the sender knows of one. Releases up to 0.4.0 do not send it.
+	// Successor is set while the sender knows of one.
 	Successor *Successor `json:"successor,omitempty"`
 }
 
@@ -106,13 +105,12 @@ type Origin struct {
 	Logged Mark          `json:"logged"`
 	At     Instant       `json:"at"`  // by the primary's clock; zero: there was no contact yet
 	Age    time.Duration `json:"age"` // nanoseconds since that contact
-	// Margin is by how much Age may be too short, because of the links and relays before the sender. It is zero only from
-	// releases up to 0.4.0.
+	// Margin is by how much Age may be too short, because of the links and relays before the sender.
 	Margin time.Duration `json:"margin,omitempty"` // nanoseconds
 	// Site is the primary's name, or empty while it is unknown to the sender.
 	Site string `json:"site,omitempty"`
 	// Through has the UUIDs of the sites that have forwarded this, so that no site mistakes its own report for news of the
-	// primary. Release 0.1.0 leaves it empty.
+	// primary.
 	Through []string `json:"through,omitempty"`
 }
 
@@ -123,14 +121,14 @@ type HeadHeard struct {
 	Client    string      `json:"client"`           // SITE.NODE of the follower
 	Source    string      `json:"source,omitempty"` // name of the source's site
 	// Primary is the name of the site that owned the directory at the time, if that was not the source. Release 0.1.0
-	// leaves it empty.
+	// has stored none.
 	Primary string  `json:"primary,omitempty"`
 	Head    Mark    `json:"head"`
 	At      Instant `json:"at"`
 	// Earliest is set if a loss may start before At: it is the primary's time of that contact, At without the delay of
-	// links and relays, or the time of a [Successor]. Releases up to 0.4.0 do not store it.
+	// links and relays, or the time of a [Successor]. Releases up to 0.4.0 have stored none.
 	Earliest Instant `json:"earliest,omitempty"`
-	// Reads is the source's [HeadAdvanced.Reads].
+	// Reads is the revision that the source can read. A node of release 0.6.0 needs it once it is promoted.
 	Reads Revision `json:"reads,omitempty"`
 	// DivergedAt is set during a resync whose old copy has left the source's history, to the time of the last common entry.
 	DivergedAt Instant `json:"diverged_at,omitempty"`

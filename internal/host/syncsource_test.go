@@ -78,7 +78,7 @@ func ask[Body, Reply any](t *testing.T, site *sitetest.Site, request api.HostReq
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
-	return api.Retyped[any, Reply](request).Call(ctx, api.ToHost(site.Bus.Conn(), id), body)
+	return api.Retyped[any, Reply](request).Call(ctx, api.AsFollower(api.ToHost(site.Bus.Conn(), id), events.RevisionNewest), body)
 }
 
 func serve(t *testing.T, site *sitetest.Site, handlers []rpc.Handler) {

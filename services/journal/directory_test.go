@@ -211,7 +211,7 @@ func TestBrimfulJournalServesItsFollowers(t *testing.T) {
 	sitetest.Eventually(t, "a follower is answered", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		err := source.SyncBegin.Do(ctx, api.ToHost(at.Bus.Conn(), d.dir.ID), request)
+		err := source.SyncBegin.Do(ctx, api.AsFollower(api.ToHost(at.Bus.Conn(), d.dir.ID), events.RevisionNewest), request)
 		return err == nil
 	})
 	sitetest.Eventually(t, "a tag finds no room", func() bool {

@@ -579,7 +579,7 @@ func TestFormerPrimaryReturnsBeyondTheLimits(t *testing.T) {
 	if left := s.followers.Others(d.dir.ID); len(left) > 0 {
 		t.Errorf("the journal still waits for %v", left)
 	}
-	begun, err := source.SyncBegin.Call(t.Context(), api.ToHost(at.Bus.Conn(), d.dir.ID),
+	begun, err := source.SyncBegin.Call(t.Context(), api.AsFollower(api.ToHost(at.Bus.Conn(), d.dir.ID), events.RevisionNewest),
 		api.SyncBeginRequest{Follower: "west.n1", Site: "west-uuid", Mark: mark})
 	wantNil(t, err)
 	if begun.Disconnected {

@@ -145,7 +145,6 @@ func TestOtherDirectoryIsNoSplitBrain(t *testing.T) {
 	stop()
 	o.history = "another"
 	o.restartHistory()
-	o.serve()
 	o.create("disk0", 4<<20)
 	o.random(50)
 	o.settle()

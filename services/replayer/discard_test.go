@@ -64,11 +64,9 @@ func (m *moved) goOn() {
 // heard waits until the second node follows and hears of its primary.
 func (m *moved) heard() {
 	m.t.Helper()
+	head := events.HeadAdvanced{Directory: eastID, Logged: m.origin.mark(), Safe: m.origin.mark(), At: events.InstantOf(time.Now())}
+	m.origin.feed.Head(&head, m.origin.seq)
 	sitetest.Eventually(m.t, "the second node follows", func() bool {
-		head := events.HeadAdvanced{Directory: eastID, Logged: m.origin.mark(), Safe: m.origin.mark(), At: events.InstantOf(time.Now())}
-		if err := m.origin.site.Bus.Send(&head); err != nil {
-			m.t.Fatal(err)
-		}
 		return m.holder.followers.Get(westID).Status.Describe().State == string(follow.Replaying)
 	})
 }

@@ -33,7 +33,8 @@ func TestDisconnectedFollowerStopsUntilItIsSyncedAgain(t *testing.T) {
 	o, s, at, stop := levelWest(t, 4<<20, 20)
 	kept := o.mark()
 
-	o.disconnected.Store(true) // and the heads say so
+	o.disconnected.Store(true)
+	o.head()
 	sitetest.Eventually(t, "west stops", s.is(t, follow.Disconnected, "mirror resync --keep east --keep-refused vms/prod"))
 	o.random(20)
 	o.settle()
@@ -70,8 +71,7 @@ func TestFollowerIsToldThatItWasDisconnectedWhileAway(t *testing.T) {
 	o, _, at, stop := levelWest(t, 4<<20, 0)
 	kept := o.mark()
 	stop()
-	o.silence() // no head tells it
-	o.disconnected.Store(true)
+	o.disconnected.Store(true) // no head tells it
 	o.random(20)
 	s, _ := startFollower(t, at)
 	sitetest.Eventually(t, "west is disconnected", s.is(t, follow.Disconnected, follow.ErrDisconnected.Error()))

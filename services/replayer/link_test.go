@@ -133,7 +133,7 @@ func TestJournalMovesWhileTheLinkIsDown(t *testing.T) {
 				t.Fatal(err)
 			}
 		},
-		"begun anew": (*origin).recreateJournal,
+		"begun anew": func(o *origin) { o.recreateJournal(); o.serve() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -157,19 +157,6 @@ func TestJournalMovesWhileTheLinkIsDown(t *testing.T) {
 			}
 		})
 	}
-}
-
-// recreateJournal replaces the journal by an empty one, which goes on where it ended.
-func (o *origin) recreateJournal() {
-	o.t.Helper()
-	if err := o.site.Bus.RemoveLog(context.Background(), o.stream().Name); err != nil {
-		o.t.Fatal(err)
-	}
-	log, err := o.site.Bus.OpenLog(context.Background(), o.stream())
-	if err != nil {
-		o.t.Fatal(err)
-	}
-	o.log, o.seq = log, 0
 }
 
 // A link that fails repeatedly leaks no waiting goroutine.

@@ -159,7 +159,7 @@ func (p *party) release() {
 func ask[Body, Reply any](p *party, kind api.HostRequest[Body, Reply], request any) (Reply, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
-	return api.Retyped[any, Reply](kind).Call(ctx, api.ToHost(p.at.Bus.Conn(), p.id), request)
+	return api.Retyped[any, Reply](kind).Call(ctx, api.AsFollower(api.ToHost(p.at.Bus.Conn(), p.id), events.RevisionNewest), request)
 }
 
 // must sends a request that is not refused.

@@ -30,19 +30,14 @@ func TestWhatAForcedPromotionLoses(t *testing.T) {
 		a := ahead()
 		return s.level(o.mark())() && a != nil && a.Known && *a == api.Ahead{Site: "east", LastSeen: a.LastSeen, Known: true, Measured: true}
 	})
-	o.silence() // of the heads that o repeats
 
 	head := o.mark()
 	head.Position += 7
 	head.Entries += 7
 	head.Bytes += 7000
 	head.Time += events.Instant(3 * time.Second)
-	sitetest.Eventually(t, "a head is heard whose entries never come", func() bool {
-		if err := o.site.Bus.Send(&events.HeadAdvanced{Directory: eastID, Logged: head, Safe: o.mark()}); err != nil {
-			t.Fatal(err)
-		}
-		return ahead().Entries == 7
-	})
+	o.feed.Head(&events.HeadAdvanced{Directory: eastID, Logged: head, Safe: o.mark()}, o.seq)
+	sitetest.Eventually(t, "a head is heard whose entries never come", func() bool { return ahead().Entries == 7 })
 	was := ahead()
 	if was.Bytes != 7000 || was.Seconds < 2.9 || was.Seconds > 60 || !was.Known || time.Since(was.LastSeen.Time()) > time.Minute {
 		t.Errorf("%+v", was)

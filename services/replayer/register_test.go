@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -47,6 +48,21 @@ func TestMadeKnownOnlyWithACommonHistory(t *testing.T) {
 		}
 		if c.linked {
 			sitetest.Eventually(t, client+" is known", known)
+		}
+	}
+}
+
+func TestFollowerThatCannotReadAllEntriesIsRefused(t *testing.T) {
+	t.Parallel()
+	east, west := levelPair(t)
+	old := api.AsFollower(api.ToHost(east.at.Bus.Conn(), east.id), events.RevisionNewest-1)
+	site := west.at.Node.Site.UUID
+	for what, err := range map[string]error{
+		"a registration": source.SyncBegin.Do(t.Context(), old, api.SyncBeginRequest{Follower: "west.node", Site: site}),
+		"a feed":         api.SyncFeed.Do(t.Context(), old, api.FeedRequest{Follower: "west.node", Site: site}),
+	} {
+		if err == nil || !strings.Contains(err.Error(), "upgrade it through 0.6.0") {
+			t.Errorf("%s: %v", what, err)
 		}
 	}
 }

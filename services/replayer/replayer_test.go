@@ -50,6 +50,7 @@ func newOrigin(t testing.TB) *origin {
 	at := sitetest.Start(t, "east")
 	o := &origin{t: t, site: at, script: newScript(t, at)}
 	o.serve()
+	o.onReplaced = o.serve
 	return o
 }
 
@@ -281,9 +282,7 @@ func TestDamagedMessageStopsTheFollower(t *testing.T) {
 	kept := o.mark()
 	damaged := bytes.Clone(o.stored[len(o.stored)-1].data)
 	damaged[len(damaged)/2] ^= 1
-	if _, err := o.log.Append(t.Context(), events.EntriesSubject("east", eastID), damaged, o.seq); err != nil {
-		t.Fatal(err)
-	}
+	o.store(events.EntriesSubject("east", eastID), damaged)
 	sitetest.Eventually(t, "west says what is wrong", s.is(t, follow.Errored, "checksum is wrong"))
 	if s.followers.Get(westID).Status.Describe().Broken {
 		t.Error("the source's damage counts as the copy's")
@@ -397,13 +396,10 @@ func TestDefaultTimeouts(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	to := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log}).deps.Timeouts
 	const want = "{Stall:10s Slow:10s Verify:1m0s Reseat:1m0s Vacant:1m0s Crowded:10s Request:5s Fetch:20s VerifyRequest:30s Confirm:1s " +
-		"SourceSilence:3s Handover:5s OtherPeers:1s OwnerRequest:2s Discard:3s Export:10s Close:1s SourceSearch:5s " +
+		"Handover:5s OtherPeers:1s OwnerRequest:2s Discard:3s Export:10s Close:1s SourceSearch:5s " +
 		"ReopenBackoff:5s StuckBackoff:10s Drain:10s Level:10s}"
 	if got := fmt.Sprintf("%+v", to); got != want {
 		t.Errorf("the service runs with\n%s, want\n%s", got, want)
-	}
-	if to.Stall <= 2*to.SourceSilence {
-		t.Error("one reconnection must raise no alarm")
 	}
 }
 

@@ -252,7 +252,6 @@ func TestResyncToAnotherDirectory(t *testing.T) {
 	s.release(t, false)
 	o.history, o.tag = "another", 0
 	o.restartHistory()
-	o.serve()
 	write(2)
 	if o.mark().Position != former.Position {
 		t.Fatalf("positions %v and %v: the test is to reuse them", former.Position, o.mark().Position)

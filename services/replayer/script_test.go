@@ -5,6 +5,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/host/followers"
 	"tidemark/internal/host/source"
+	"tidemark/internal/mirror/feed"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -38,12 +40,18 @@ type script struct {
 	seq        uint64
 	pending    []events.JournalMessage
 	stored     []stored
-	silence    func()                // ends the repetition of the last head
+	feeds      *feed.Server
+	feed       *feed.Journal // of log
+	lastHead   events.HeadAdvanced
+	onReplaced func()                // called when the journal or the store is another
 	admit      atomic.Pointer[error] // what followers are told
 	admitOnce  atomic.Pointer[error] // what the next one is told instead; nil: nothing
 	admitted   atomic.Int64          // how often that was asked for
 	// disconnected is set when west's client was disconnected.
 	disconnected atomic.Bool
+
+	mu         sync.Mutex
+	repeatHead func() // sends the last head again; the caller holds mu
 }
 
 // stored is a message of the journal.
@@ -71,7 +79,11 @@ func (s *script) Disconnected(_ events.DirectoryID, client string) bool {
 
 // Register implements [source.Followers].
 func (s *script) Register(ctx context.Context, f events.PositionCommitted) error {
-	s.disconnected.Store(false)
+	if s.disconnected.Swap(false) {
+		s.mu.Lock()
+		s.repeatHead()
+		s.mu.Unlock()
+	}
 	f.Role, f.State, f.Registered = events.Slave, events.ClientConnected, true
 	_, err := s.at.Bus.Publish(ctx, events.StreamPositions, &f)
 	return err
@@ -96,18 +108,10 @@ func (s *script) save() saved {
 // restore makes the journal what it was, as a power failure does, and claims another tag.
 func (s *script) restore(was saved) {
 	s.t.Helper()
-	if err := s.at.Bus.RemoveLog(context.Background(), s.stream().Name); err != nil {
-		s.t.Fatal(err)
-	}
-	log, err := s.at.Bus.OpenLog(context.Background(), s.stream())
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	s.log, s.seq, s.pending, s.stored = log, 0, nil, was.stored
+	s.recreateJournal()
+	s.pending, s.stored = nil, nil
 	for _, m := range was.stored {
-		if s.seq, err = s.log.Append(context.Background(), m.subject, m.data, s.seq); err != nil {
-			s.t.Fatal(err)
-		}
+		s.store(m.subject, m.data)
 	}
 	s.images = nil
 	for _, image := range was.images {
@@ -115,6 +119,7 @@ func (s *script) restore(was saved) {
 	}
 	s.end = was.end
 	s.claim()
+	s.onReplaced()
 }
 
 type scripted struct {
@@ -125,8 +130,10 @@ type scripted struct {
 }
 
 func newScript(t testing.TB, at *sitetest.Site) *script {
-	s := &script{t: t, at: at, rand: seeded(), history: "h"}
+	s := &script{t: t, at: at, rand: seeded(), history: "h", feeds: feed.NewServer(at.Bus.Conn(), at.Log)}
+	t.Cleanup(s.feeds.Close)
 	s.forbid(nil)
+	s.openJournal()
 	s.begin()
 	return s
 }
@@ -138,12 +145,29 @@ func (s *script) stream() events.Stream {
 	}
 }
 
+// openJournal opens an empty journal. That ends the feeds of the one before.
+func (s *script) openJournal() {
+	s.t.Helper()
+	log, err := s.at.Bus.OpenLog(context.Background(), s.stream())
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.log, s.seq = log, 0
+	s.feed = s.feeds.Open(log, nil, func(string) error { return *s.admit.Load() })
+}
+
+// recreateJournal replaces the journal by an empty one.
+func (s *script) recreateJournal() {
+	s.t.Helper()
+	if err := s.at.Bus.RemoveLog(context.Background(), s.stream().Name); err != nil {
+		s.t.Fatal(err)
+	}
+	s.openJournal()
+}
+
 func (s *script) begin() {
 	s.t.Helper()
 	var err error
-	if s.log, err = s.at.Bus.OpenLog(context.Background(), s.stream()); err != nil {
-		s.t.Fatal(err)
-	}
 	s.replica, err = store.Create(vfs.OS(), sitetest.Folder(s.t)+"/east", store.Identity{Directory: eastID, History: s.history})
 	if err != nil {
 		s.t.Fatal(err)
@@ -165,22 +189,29 @@ func (s *script) claim() {
 
 func (s *script) restartHistory() {
 	s.t.Helper()
-	if err := s.at.Bus.RemoveLog(context.Background(), s.stream().Name); err != nil {
-		s.t.Fatal(err)
-	}
-	s.images, s.end, s.seq, s.pending, s.stored = nil, events.Mark{}, 0, nil, nil
+	s.recreateJournal()
+	s.images, s.end, s.lastHead, s.pending, s.stored = nil, events.Mark{}, events.HeadAdvanced{}, nil, nil
 	s.begin()
+	s.onReplaced()
 }
 
 func (s *script) append(m events.JournalMessage, msg []byte, subject string) {
+	s.t.Helper()
+	s.store(subject, msg)
+	s.end = m.Ends()
+	s.pending = append(s.pending, m)
+}
+
+// store appends a message to the journal. The feeds send it, but no head says that it is safe.
+func (s *script) store(subject string, msg []byte) {
 	s.t.Helper()
 	seq, err := s.log.Append(context.Background(), subject, msg, s.seq)
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	s.seq, s.end = seq, m.Ends()
+	s.seq = seq
 	s.stored = append(s.stored, stored{subject, slices.Clone(msg)})
-	s.pending = append(s.pending, m)
+	s.sendHead()
 }
 
 func (s *script) create(name string, size int) {
@@ -258,30 +289,25 @@ func (s *script) settle() {
 	s.head()
 }
 
-// head says how far the journal is safe, and goes on saying so until the next head.
+// head says that the journal is safe to its end.
 func (s *script) head() {
-	head := events.HeadAdvanced{Directory: eastID, Logged: s.end, Safe: s.end}
-	if s.silence != nil {
-		s.silence()
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	s.silence = cancel
-	s.t.Cleanup(cancel)
-	go func() {
-		tick := time.NewTicker(20 * time.Millisecond)
-		defer tick.Stop()
-		for ctx.Err() == nil {
-			now := head
-			if s.disconnected.Load() {
-				now.Disconnected = []string{"south.node", "west.node"}
-			}
-			_ = s.at.Bus.Send(&now)
-			select {
-			case <-tick.C:
-			case <-ctx.Done():
-			}
+	s.lastHead = events.HeadAdvanced{Directory: eastID, Logged: s.end, Safe: s.end}
+	s.sendHead()
+}
+
+// sendHead sends the last head, and has the feeds read all that is stored.
+func (s *script) sendHead() {
+	journal, head, seq := s.feed, s.lastHead, s.seq
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.repeatHead = func() {
+		head.Disconnected = nil
+		if s.disconnected.Load() {
+			head.Disconnected = []string{"south.node", "west.node"}
 		}
-	}()
+		journal.Head(&head, seq)
+	}
+	s.repeatHead()
 }
 
 func (s *script) mark() events.Mark { return s.end }
@@ -302,7 +328,7 @@ func (s *script) handlers() []rpc.Handler {
 			Senders: followers.NewTracker(s.at.Node),
 			ID:      eastID, Store: s.replica, Site: "east", Stream: s.stream().Name,
 			Complete: func() bool { return true }, Followers: s,
-			Compaction: s.compaction,
+			Compaction: s.compaction, Log: s.log, Feed: s.feed,
 		}
 	}
 	status := api.DirectoryStatus.Handle(eastID, func(context.Context, api.Nothing) (api.Status, error) {

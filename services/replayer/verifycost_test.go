@@ -141,17 +141,6 @@ func (p *party) levelWith(owner *party) {
 	})
 }
 
-// seeSourceAsV020 makes a follower send only the requests that release 0.2.0 knows, which a source still answers alike.
-func (p *party) seeSourceAsV020() {
-	p.t.Helper()
-	src, err := p.follower.followers.Get(p.id).Status.Source()
-	if err != nil {
-		p.t.Fatal(err)
-	}
-	src.Registration.States = false
-	src.HasChecksums.Store(false)
-}
-
 func TestVerifyOfUnchangedSnapshotsReadsTheDataOnce(t *testing.T) {
 	tier.Medium(t)
 	t.Parallel()
@@ -163,8 +152,6 @@ func TestVerifyOfUnchangedSnapshotsReadsTheDataOnce(t *testing.T) {
 		t.Errorf("%d objects were compared", v.Objects)
 	}
 	m.costs(m.size, m.size) // nothing is remembered from one to the next
-	m.west.seeSourceAsV020()
-	m.costs(m.size, m.size)
 }
 
 // There are more objects than fit into a page of the source's, which ends within a row.
@@ -187,10 +174,6 @@ func TestVerifyReadsTheParentOfClonesOnce(t *testing.T) {
 	m := newMetered(t, 4<<20, 1<<20)
 	clones := m.clones(10)
 	m.costs(m.size, m.size)
-	m.west.seeSourceAsV020()
-	m.costs(m.size, m.size)
-	m.west.restart(0)
-	m.west.replaying()
 	stored := m.size
 	for i, clone := range clones {
 		stored += m.touch(clone, i)

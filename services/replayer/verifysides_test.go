@@ -12,7 +12,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest/tier"
-	"tidemark/internal/host/repair"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -193,53 +192,32 @@ func TestVerifyOfBlocksThatAreNotBad(t *testing.T) {
 	}
 }
 
-// A source of an earlier release proves nothing. It repairs only what the checksums here recognise, or what has none.
-func TestVerifyWithASourceWithoutChecksums(t *testing.T) {
+// A block that was stored without a checksum proves nothing. It repairs a block whose checksum recognises it.
+func TestVerifyRepairsFromAnUnprovenBlock(t *testing.T) {
 	t.Parallel()
-	east, west := newOneWayPair(t)
-	withTwoBlocks(east, west)
-	west.seeSourceAsV020()
-	west.flip([]byte("first"))
-	west.finds(api.DamagedReplica, true)
-	west.plant(0, "unproven", store.BlockUnproven)
-	west.finds(api.DamagedUnknown, true)
-	west.plant(0, "good", store.BlockGood)
-	if west.finds(api.DamagedSource, false); !bytes.Equal(west.firstStored(), blockOf("good")) {
-		t.Error("a good block was overwritten")
-	}
-	east.cut(store.BlockSize)
-	if m := west.finds(api.DamagedSource, false); !strings.Contains(m.Detail, "cannot read") {
-		t.Errorf("%+v", m)
+	west, north := relayed(t)
+	west.plant(0, "other", store.BlockUnproven)
+	west.plant(0, "first", store.BlockUnproven)
+	north.flip([]byte("first"))
+	if north.finds(api.DamagedReplica, true); !bytes.Equal(north.firstStored(), blockOf("first")) {
+		t.Errorf("north has %.5s", north.firstStored())
 	}
 }
 
-// In a rolling upgrade the directory moves to an updated node, and its followers do not register again.
-func TestVerifyNoticesThatItsSourceWasUpdated(t *testing.T) {
-	t.Parallel()
-	east, west := newOneWayPair(t)
-	withTwoBlocks(east, west)
-	west.seeSourceAsV020()
-	east.handOver()
-	east.restartOwner()
-	east.own("")
-	west.levelWith(east)
-	east.flip([]byte("first"))
-	west.finds(api.DamagedSource, true)
-}
-
-// A follower of an earlier release gets an error, and neither a bad block nor its digest.
-func TestVerifyRequestsOfEarlierReleasesMeetABadBlock(t *testing.T) {
+// A caller that names no verification knows no states of blocks. It gets neither a bad block nor its digest.
+func TestVerifyRequestsMeetABadBlock(t *testing.T) {
 	t.Parallel()
 	east, west := newOneWayPair(t)
 	withTwoBlocks(east, west)
 	object := api.VerifyObjectRequest{Site: west.at.Node.Site.UUID, Image: 1}
-	list := api.VerifyObjectsRequest{Site: object.Site, Image: 1}
-	if page := must(east, source.VerifyObjectsV020, list); len(page.Objects) != 1 || page.Next != 0 {
-		t.Errorf("%+v", page)
+	list := map[string]any{"site": object.Site, "image": 0, "snapshot": 0, "from": 0, "run": "r", "views": []store.View{{Image: 1}}} // of 0.6.0
+	if page, err := ask(east, api.Retyped[any, source.VerifyDigestsReply](source.VerifyObjects), any(list)); err != nil || len(page.Objects) != 1 {
+		t.Errorf("%+v, %v", page, err)
 	}
+	delete(list, "run")
 	east.flip([]byte("first"))
-	for kind, request := range map[api.Declaration]any{source.VerifyObjects: list, repair.VerifyObject: object} {
-		if _, err := ask(east, api.Retyped[any, any](kind), request); fault.CodeOf(err) != fault.Internal {
+	for kind, request := range map[api.Declaration]any{source.VerifyObjects: list, source.VerifyObject: object} {
+		if _, err := ask(east, api.Retyped[any, any](kind), request); fault.CodeOf(err) != fault.Usage {
 			t.Errorf("%s: %v", kind, err)
 		}
 	}
@@ -322,12 +300,9 @@ func TestVerifyFindsAnObjectThatOneSideLacks(t *testing.T) {
 			t.Parallel()
 			west, north := relayed(t)
 			map[string]*party{"west": west, "north": north}[lacking].loseObjects()
-			for _, prepare := range []func(){func() {}, north.seeSourceAsV020} {
-				prepare()
-				v, err := north.verify(lacking == "north", nil)
-				if err != nil || len(v.Mismatches) != 1 || v.Mismatches[0].Damaged != api.DamagedUnknown || v.Repaired != 0 {
-					t.Errorf("%+v, %v", v, err)
-				}
+			v, err := north.verify(lacking == "north", nil)
+			if err != nil || len(v.Mismatches) != 1 || v.Mismatches[0].Damaged != api.DamagedUnknown || v.Repaired != 0 {
+				t.Errorf("%+v, %v", v, err)
 			}
 		})
 	}

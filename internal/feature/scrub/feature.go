@@ -176,7 +176,7 @@ func memberOf(standby *repair.Source) Member {
 		report, err := SendOrder.Call(ctx, standby, o)
 		switch {
 		case rpc.IsNoResponder(err):
-			err = errors.New("its node is down, has no link to the owner's node, or runs an earlier release")
+			err = errors.New("its node is down, or has no link to the owner's node")
 		case fault.CodeOf(err) == fault.Timeout:
 			err = errors.New("its node does not answer")
 		}
@@ -230,8 +230,8 @@ func (c hosted) compare(ctx context.Context, o compare.Options) (compare.Result,
 		Store:    c.Store,
 		Node:     c.Dir.Service.Node.Name,
 		Timeouts: compare.DefaultTimeouts(),
-		Site:     compare.Others(others.Site(), c.Store, others.Self),
-		Peers:    compare.Others(peers, c.Store, others.Self),
+		Site:     compare.Others(others.Site()),
+		Peers:    compare.Others(peers),
 		Repair: func(ctx context.Context) error {
 			_, err := c.Repairs.Repair(ctx, c.Store.Integrity().Damaged()...)
 			return err

@@ -28,7 +28,7 @@ type jobRecord struct {
 	Automatic bool           `json:"automatic,omitempty"`
 	Paused    bool           `json:"paused,omitempty"`
 	Bandwidth uint64         `json:"bandwidth,omitempty"`
-	// Trust is set only while the job is open, because release 0.3.0 refuses a history that has it.
+	// Trust is set only while the job is open.
 	Trust   *api.ScrubTrust  `json:"trust,omitempty"`
 	Created events.Instant   `json:"created"`
 	Ended   events.Instant   `json:"ended,omitzero"`

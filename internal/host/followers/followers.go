@@ -494,7 +494,7 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 
 func (r Reports) last(ctx context.Context, request api.PositionLastRequest) (api.PositionLastReply, error) {
 	known, err := r.lastRecord(ctx, request.Follower)
-	return api.PositionLastReply{Sequence: known.sequence}, err
+	return api.PositionLastReply{Sequence: known.sequence, Level: events.LevelNewest}, err
 }
 
 // followerRecord is the latest stored record of a follower.

@@ -40,6 +40,6 @@
 //	           attempt.go parent.go
 //	           config.go
 //	reports    report.go tally.go
-//	requests   serve.go source.go compat.go
+//	requests   serve.go source.go
 //	basics     damage.go delays.go permissions.go
 package repair

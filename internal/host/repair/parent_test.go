@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host/repair"
@@ -42,8 +43,8 @@ func TestCloneTakesMatchingBytesFromItsParent(t *testing.T) {
 	}
 }
 
-// A scrub of release 0.3.0 would count the vote of a copy and that of its source as two.
-func TestEarlierScrubGetsNoVoteThatCouldOverruleAThirdCopy(t *testing.T) {
+// A scrub that asks with VerifyBlocks would count the vote of a copy and that of its source as two.
+func TestOnlyARequestForVotesGetsUnprovenVotes(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	n := newNode(t, at, vfs.OS())
@@ -58,11 +59,13 @@ func TestEarlierScrubGetsNoVoteThatCouldOverruleAThirdCopy(t *testing.T) {
 	n.st.FinishRecovery()
 	copies := repair.Copies{Conn: at.Bus.Conn(), Directory: directory, Nodes: func() []string { return []string{"n1", "n2"} }}
 	n.serve("n1", repair.Handlers(n.st.Integrity(), copies, func(string) error { return nil })...)
+	other := copies.Site()[0]
+	offers, err := other.Offers(t.Context(), store.ReadAll, store.Showing{Layer: 1})
+	if err != nil || len(offers) != 1 || offers[0].Blocks.Count() != 3 || !offers[0].Origin.Further {
+		t.Errorf("%+v, %v", offers, err)
+	}
 	request := map[string]any{"objects": []any{map[string]int{"layer": 1}}, "depth": store.ReadAll}
-	for name, want := range map[api.Declaration]int{repair.VerifyBlocks: 0, repair.VerifyVotes: 3} {
-		got, err := api.Retyped[any, struct{ Offers []store.Offer }](name).Call(t.Context(), copies.Site()[0], request)
-		if err != nil || len(got.Offers) != 1 || got.Offers[0].Blocks.Count() != want {
-			t.Errorf("%s: %+v, %v", name, got, err)
-		}
+	if err := api.Retyped[any, any](repair.VerifyBlocks).Do(t.Context(), other, request); fault.CodeOf(err) != fault.Usage {
+		t.Errorf("it gets votes: %v", err)
 	}
 }

@@ -21,7 +21,7 @@ const denialMemory = time.Minute
 var errNotPermitted = errors.New("this node's NATS user may not ask it: write users.conf again with `tidemark access users`")
 
 // Permissions fails the requests that this site's NATS denies, which would otherwise time out without a reason. An
-// external server denies them to the journal service if its users are those of release 0.2.0.
+// external server denies them to the journal service if its file of users is out of date.
 type Permissions struct {
 	log      *slog.Logger
 	denials  rpc.Denials

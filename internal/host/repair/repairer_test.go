@@ -108,7 +108,7 @@ func (n *node) serve(name string, handlers ...rpc.Handler) {
 	n.t.Cleanup(stop)
 }
 
-// source has the handlers that an owner of any release has.
+// source has the handlers that an owner serves to its followers.
 func (n *node) source() []rpc.Handler {
 	service := host.NewService("test", n.at.Bus, n.at.Node, nil, n.at.Log)
 	return source.Server{ID: directory, Store: n.st, Followers: source.Admission{Service: service}, Complete: func() bool { return true }}.Handlers()
@@ -249,21 +249,14 @@ func TestADelayedCopyIsTheLastResort(t *testing.T) {
 	}
 }
 
-func TestRepairFromAnOwnerOfAnEarlierRelease(t *testing.T) {
+func TestRepairFromTheOwner(t *testing.T) {
 	ours, theirs := pair(t)
-	theirs.serve("", theirs.source()...)
-	r := ours.repairer(endless(), "")
+	theirs.standBy("", always)
 	ours.rot(1)
-	ours.reads(r, 1, block(2))
-
-	ours.rot(2)
-	theirs.log(theirs.st.Applied().Position, events.Written{Image: 1, Offset: 2 * store.BlockSize, Data: block(7)}) // as its rot would look
-	if got, err := ours.read(r, 2); err == nil {
-		t.Errorf("bytes that fail our checksum were read: %v", got[:8])
-	}
+	ours.reads(ours.repairer(endless(), ""), 1, block(2))
 }
 
-// The journal service's user of release 0.2.0 may not send the requests of repairs.
+// In an outdated file of users, the journal service may not send the requests of repairs.
 func TestADeniedRequestFailsAtOnceAndSaysWhy(t *testing.T) {
 	ours, _ := pair(t)
 	s, err := server.NewServer(&server.Options{DontListen: true, NoSigs: true, Users: []*server.User{{

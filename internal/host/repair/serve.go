@@ -22,16 +22,14 @@ const (
 	standbysTimeout = 2 * time.Second
 )
 
-// Requests from one copy to another. Any copy, also a standby, serves the first three.
+// Requests from one copy to another. Any copy serves them, also a standby.
 var (
 	// VerifyBlocks asks for the states, checksums or data of blocks.
 	VerifyBlocks = api.OfHost[request, reply]("verify.blocks", rpc.Plain)
-	// VerifyVotes is VerifyBlocks from a scrub that counts a copy and its source once.
+	// VerifyVotes is VerifyBlocks at the depth [store.ReadAll], for a scrub. Its offers have a [store.Origin].
 	VerifyVotes = api.OfHost[request, reply]("verify.votes", rpc.Plain)
 	// VerifyFind asks for blocks by their checksums, on behalf of a clone.
 	VerifyFind = api.OfHost[findRequest, findReply]("verify.find", rpc.Plain)
-	// VerifyObject asks for the digests of an object's blocks.
-	VerifyObject = api.OfHost[api.VerifyDigestRequest, store.ObjectDigest]("verify.object", rpc.Plain)
 )
 
 // request is the body of [VerifyBlocks] and [VerifyVotes].
@@ -53,6 +51,14 @@ type object struct {
 // reply is the reply to a [request].
 type reply struct {
 	Offers []store.Offer `json:"offers"`
+}
+
+// kind returns the request that has r as its body.
+func (r request) kind() api.HostRequest[request, reply] {
+	if r.Depth == store.ReadAll {
+		return VerifyVotes
+	}
+	return VerifyBlocks
 }
 
 // validate checks the limits of a request.
@@ -90,6 +96,9 @@ func offersHandler(kind api.HostRequest[request, reply], in *store.Integrity, ot
 		if err := r.validate(); err != nil {
 			return reply{}, err
 		}
+		if kind != r.kind() { // such a scrub would count a copy and its source as two votes
+			return reply{}, fault.New(fault.Usage, "%s does not answer at depth %d", kind.Name, r.Depth)
+		}
 
 		offers, err := ownOffers(ctx, in, r)
 		isOwner := others.Owner == nil
@@ -97,14 +106,9 @@ func offersHandler(kind api.HostRequest[request, reply], in *store.Integrity, ot
 		if err == nil && isOwner && wantsStandbys {
 			offers = append(offers, standbysOffers(ctx, others, offers)...)
 		}
-		for i, o := range offers {
-			if o.Origin == nil {
-				continue
-			}
-			o.Origin.Further = len(others.Site())+len(others.Peers()) > 1 // there are copies besides the caller's and this one
-			if kind == VerifyBlocks {
-				// The caller may be a scrub of release 0.3.0, because later scrubs send VerifyVotes.
-				offers[i] = votesForV030(o)
+		for _, o := range offers {
+			if o.Origin != nil {
+				o.Origin.Further = len(others.Site())+len(others.Peers()) > 1 // there are copies besides the caller's and this one
 			}
 		}
 		return reply{offers}, err
@@ -146,7 +150,7 @@ func standbysOffers(ctx context.Context, others Copies, own []store.Offer) (offe
 	ctx, cancel := context.WithTimeout(ctx, standbysTimeout)
 	defer cancel()
 	ask := func(ctx context.Context, s *Source) []store.Offer {
-		theirs, _ := s.send(ctx, VerifyBlocks, r) // the caller asks again later
+		theirs, _ := s.send(ctx, r) // the caller asks again later
 		return theirs
 	}
 	missing := slices.Clone(r.Objects)

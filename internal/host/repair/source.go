@@ -22,7 +22,7 @@ import (
 
 // Why a [Source] gives no answer.
 var (
-	// ErrNoAnswer means that the copy is down or cut off, or that its release does not know the request.
+	// ErrNoAnswer means that the copy is down or cut off.
 	ErrNoAnswer = errors.New("it does not answer")
 	// ErrNoCopy means that a peer does not mirror the directory.
 	ErrNoCopy = errors.New("it has no copy of the directory")
@@ -199,32 +199,19 @@ func (s *Source) Send(ctx context.Context, call api.Call) error {
 
 // Offers fetches the other copy's offers for some blocks. depth says how much the offers contain. A call may ask for at
 // most [ObjectsMax] objects and, with [store.ReadData], for at most [DataBlocksMax] blocks. The result omits the
-// objects of layers that the copy does not have. A copy of a release without checksums answers only requests for data,
-// and all its blocks count as unproven.
+// objects of layers that the copy does not have.
 func (s *Source) Offers(ctx context.Context, depth store.Depth, wanted ...store.Showing) ([]store.Offer, error) {
 	// This site cannot reach a peer's standbys. So the peer's owner is asked to add their data where its own are not good.
 	r := request{Site: s.copies.Self, Depth: depth, Standbys: s.Peer != nil && depth == store.ReadData}
 	for _, w := range wanted {
 		r.Objects = append(r.Objects, object{w.Layer, w.Index, w.Blocks})
 	}
-
-	// A copy of an earlier release has no responder for the newer requests, so each falls back on an older one.
-	if depth == store.ReadAll {
-		if offers, err := s.send(ctx, VerifyVotes, r); !rpc.IsNoResponder(err) {
-			return offers, err
-		}
-	}
-	offers, err := s.send(ctx, VerifyBlocks, r)
-	reachesOwner := s.conn != nil && s.Seat.Node == ""
-	if rpc.IsNoResponder(err) && depth == store.ReadData && reachesOwner {
-		return s.legacyOffers(ctx, wanted)
-	}
-	return offers, err
+	return s.send(ctx, r)
 }
 
 // send sends a request, and validates the offers in the reply.
-func (s *Source) send(ctx context.Context, kind api.HostRequest[request, reply], r request) ([]store.Offer, error) {
-	answer, err := kind.Call(ctx, s, r)
+func (s *Source) send(ctx context.Context, r request) ([]store.Offer, error) {
+	answer, err := r.kind().Call(ctx, s, r)
 	if err != nil {
 		return nil, err
 	}

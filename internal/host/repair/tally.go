@@ -99,8 +99,7 @@ func (t *Tally) writeFailed(err error, now time.Time) {
 
 // readFailed records an I/O error on blocks that were not known to be damaged, and marks the disk as failing after
 // ioErrorsMax such errors. The error counts even if no other copy can repair the blocks, because another node may still
-// be able to read them. That node may merely be unable to prove its blocks by checksums, or run a release that sends no
-// blocks.
+// be able to read them. That node may merely be unable to prove its blocks by checksums.
 func (t *Tally) readFailed(cause string, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -69,9 +69,8 @@ type SyncBeginReply struct {
 	// Hold is the pin that prevents the source's layers from being merged while the follower copies them. It is zero if
 	// the follower does not copy.
 	Hold uint64 `json:"hold,omitempty"`
-	// Feeds is set if the source serves [api.SyncFeed], and accepts the request fields that were added with it.
-	Feeds bool `json:"feeds,omitempty"`
-	// States is set if the source has checksums, and accepts [api.SyncObjectRequest.States].
+	// Feeds and States are always set. Without them, a follower of release 0.6.0 would use neither feeds nor checksums.
+	Feeds  bool `json:"feeds,omitempty"`
 	States bool `json:"states,omitempty"`
 }
 
@@ -98,12 +97,12 @@ type Server struct {
 	OnCopied func()
 	// FullDisk names a local disk that is too full for the copy to follow. It may be nil.
 	FullDisk func() string
-	Feed     *feed.Journal // if nil, followers read the journal directly, as in release 0.1.0
+	// Log is the directory's journal, and Feed sends it to followers.
+	Log  *bus.Log
+	Feed *feed.Journal
 
 	// Senders checks the site that a request states.
 	Senders *followers.Tracker
-
-	journal *bus.Log
 }
 
 // New returns the server of a copy's followers. complete becomes [Server.Complete].
@@ -112,7 +111,7 @@ func New(c *host.Copy, complete func() bool) Server {
 	return Server{
 		Catalog: c.Catalog(), Site: s.Node.Site.Name, SiteUUID: s.Node.Site.UUID, Stream: c.Journal.Name(), Complete: complete,
 		Followers: Admission{Service: s, Applier: c.Applier}, Compaction: c.Compaction, Feed: c.Heads.Journal(),
-		Memory: s.Memory, journal: c.Journal, Senders: s.Followers,
+		Memory: s.Memory, Log: c.Journal, Senders: s.Followers,
 	}
 }
 
@@ -148,12 +147,8 @@ func (s Server) Handlers() []rpc.Handler {
 		api.SyncObjects.Handle(s.ID, s.objects),
 		api.SyncStart.Handle(s.ID, s.start),
 		api.SyncObject.Handle(s.ID, copying.send),
-	}
-	if s.Feed != nil {
-		handlers = append(handlers, api.SyncFeed.Handle(s.ID, s.feed))
-	}
-	if s.journal != nil {
-		handlers = append(handlers, SyncJournal.Handle(s.ID, s.excerpt))
+		api.SyncFeed.Handle(s.ID, s.feed),
+		SyncJournal.Handle(s.ID, s.excerpt),
 	}
 	return slices.Concat(handlers, followers.HandleBoth(SyncBegin, s.ID, s.begin), s.verifyHandlers())
 }
@@ -163,12 +158,15 @@ func (s Server) excerpt(ctx context.Context, r SyncJournalRequest) (bus.Excerpt,
 	if err := s.Followers.Admit(s.Name.Pool, r.Site); err != nil {
 		return bus.Excerpt{}, err
 	}
-	return s.journal.Excerpt(ctx, r.From, r.To)
+	return s.Log.Excerpt(ctx, r.From, r.To)
 }
 
 // feed serves [api.SyncFeed]. A feed counts as contact with its follower, so the sender must be that follower's site.
 func (s Server) feed(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
 	if err := s.Senders.CheckFollower(ctx, s.Name.Pool, s.ID, r.Site, r.Follower); err != nil {
+		return api.FeedReply{}, err
+	}
+	if err := s.checkRevision(ctx); err != nil { // the follower may have registered before this site was upgraded
 		return api.FeedReply{}, err
 	}
 	reply, err := s.Feed.Start(ctx, r, s.Store.Applied())
@@ -192,7 +190,7 @@ func (s Server) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBeginRep
 	if err := s.Senders.CheckReporter(ctx, s.Name.Pool, s.ID, r.Site, r.Follower); err != nil {
 		return SyncBeginReply{}, err
 	}
-	if err := s.checkRevision(rpc.Reads(ctx)); err != nil {
+	if err := s.checkRevision(ctx); err != nil {
 		return SyncBeginReply{}, err
 	}
 
@@ -226,7 +224,7 @@ func (s Server) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBeginRep
 	if s.OnContact != nil {
 		s.OnContact(r.Follower)
 	}
-	reply := SyncBeginReply{Site: s.Site, Stream: s.Stream, Linked: r.Tip != nil, Feeds: s.Feed != nil, States: true}
+	reply := SyncBeginReply{Site: s.Site, Stream: s.Stream, Linked: r.Tip != nil, Feeds: true, States: true}
 	if r.Copying {
 		reply.Hold = s.Compaction.Pin()
 	}
@@ -263,7 +261,7 @@ func (s Server) check(ctx context.Context, r api.SyncCheckRequest) (api.SyncChec
 	if s.OnContact != nil {
 		s.OnContact(r.Follower)
 	}
-	reply := api.SyncCheckReply{Disconnected: s.Followers.Disconnected(s.ID, r.Follower)}
+	reply := api.SyncCheckReply{Disconnected: s.Followers.Disconnected(s.ID, r.Follower), Level: events.LevelNewest}
 	// A follower at this site is a standby. If it takes over, it must know which resync requests are done.
 	if r.Site == s.SiteUUID {
 		reply.Resynced = s.Store.Resynced()
@@ -367,8 +365,7 @@ func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send f
 }
 
 // read reads an object for a follower, and first tries to repair its bad blocks. Blocks that stay bad are marked as bad
-// in the result. A follower of an earlier release (r.States is unset) would take such blocks for good, so it gets an
-// error instead if an image, a snapshot or the like still shows them.
+// in the result.
 func (s *objectSender) read(ctx context.Context, r api.SyncObjectRequest, buf []byte) (store.ObjectCopy, error) {
 	st := s.source.Store
 	layer := store.LayerID(r.Layer)
@@ -381,20 +378,8 @@ func (s *objectSender) read(ctx context.Context, r api.SyncObjectRequest, buf []
 		return object, fault.New(fault.NotReady, "the copy of %s at site %s is not complete yet", s.source.Name, s.source.Site)
 	}
 	if s.repair(ctx, store.Damage{Layer: layer, Index: r.Index, Blocks: object.Bad}) {
-		object, err = st.Reader().CopyObject(layer, r.Index, object.Data)
+		return st.Reader().CopyObject(layer, r.Index, object.Data)
 	}
-	if err != nil || object.Bad == nil || r.States {
-		return object, err
-	}
-
-	// The follower knows no states of blocks.
-	stillBad := []store.Damage{{Layer: layer, Index: r.Index, Blocks: object.Bad}}
-	if shown := st.Integrity().Describe(stillBad, 1); len(shown) > 0 {
-		return object, s.source.errTooOldFor(shown[0])
-	}
-	// Nothing shows the bad blocks here, so they can be sent unmarked. The follower's copy is not complete until it
-	// has reached a state in which nothing shows them there either.
-	object.ClearBad()
 	return object, nil
 }
 
@@ -431,8 +416,6 @@ func sendParts(r api.SyncObjectRequest, object store.ObjectCopy, send func([]byt
 			message.Blocks = EncodeBitmap(object.Blocks)
 			message.Hidden = EncodeBitmap(object.Hidden)
 			message.Same = EncodeBitmap(object.Same)
-		}
-		if part == 0 && r.States {
 			message.Good = EncodeBitmap(object.Good)
 			message.Bad = EncodeBitmap(object.Bad)
 			message.Expected = object.Expected
@@ -474,25 +457,11 @@ func DecodeBitmap(b []byte) []uint64 {
 	return words
 }
 
-// checkRevision returns an error if a follower is too old for the directory's entries, which it would treat as damage.
-// reads is the newest revision of the entry format that the follower understands.
-func (s Server) checkRevision(reads events.Revision) error {
-	if reads < events.RevisionJobs && host.UsesJobEntries(s.Store) {
-		return fault.New(fault.NotReady, "%s keeps a history or has a job, which this site's version of Tidemark does not understand: update it", s.Name)
-	}
-	if reads < host.SchedulesRevision(s.Store) {
-		return fault.New(fault.NotReady, "%s has a schedule, which this site's version of Tidemark does not understand: update it", s.Name)
-	}
-	if reads >= events.RevisionNewest {
-		return nil
-	}
-	for _, image := range s.Store.Images() {
-		for _, feature := range image.Features {
-			if reads < events.RevisionOfFeature(feature) {
-				return fault.New(fault.NotReady, "image %s has the feature %s, which this site's version of Tidemark does not understand: update it",
-					s.Name.Join(image.Name), feature)
-			}
-		}
+// checkRevision returns an error if the sender of a request cannot read all entries. It would take them for damage.
+func (s Server) checkRevision(ctx context.Context) error {
+	if rpc.Reads(ctx) < events.RevisionNewest {
+		return fault.New(fault.NotReady, "this site's version of Tidemark is too old to follow site %s: "+
+			"upgrade it through 0.6.0, or with everything stopped", s.Site)
 	}
 	return nil
 }
@@ -525,8 +494,8 @@ func (s Server) history(ctx context.Context, r api.HistoryRequest) (api.History,
 	if r.Changed && s.Users != nil {
 		reply.Users, reply.UsersKnown = s.Users()
 	}
-	if scans && s.journal != nil {
-		reply.Writes = host.WritesSince(ctx, s.Store, s.journal, r.Since)
+	if scans && s.Log != nil {
+		reply.Writes = host.WritesSince(ctx, s.Store, s.Log, r.Since)
 	}
 	return reply, nil
 }

@@ -32,17 +32,22 @@ const (
 // Requests with which a follower compares its copy with its source's, and repairs the source.
 var (
 	VerifyObjects = api.OfHost[VerifyDigestsRequest, VerifyDigestsReply]("verify.objects", rpc.Plain)
+	VerifyObject  = api.OfHost[api.VerifyDigestRequest, store.ObjectDigest]("verify.object", rpc.Plain)
 	VerifyRepair  = api.OfHost[VerifyRepairRequest, api.Nothing]("verify.repair", rpc.Plain)
 )
 
 // VerifyDigestsRequest asks for the digests of the objects of several views: by index, and for each index in the order
 // of Views. Objects without a version are skipped.
 type VerifyDigestsRequest struct {
-	api.VerifyObjectsRequest // only its Site, unless it is from release 0.1.0 or 0.2.0
-
-	Run   string       `json:"run"` // as in [api.VerifyDigestRequest]
+	Site  string       `json:"site"` // UUID of the follower's site
+	Run   string       `json:"run"`  // as in [api.VerifyDigestRequest]
 	Views []store.View `json:"views"`
 	Start VerifyCursor `json:"start"`
+
+	// Release 0.6.0 sends these as zeroes, and a request with an unknown field is refused.
+	Image    uint64 `json:"image,omitempty"`
+	Snapshot uint64 `json:"snapshot,omitempty"`
+	From     uint64 `json:"from,omitempty"`
 }
 
 // VerifyCursor names an object of one of the requested views.
@@ -90,8 +95,8 @@ func (s Server) verifyHandlers() []rpc.Handler {
 	v := verifier{source: s, slots: make(chan struct{}, digestsAtOnce), runs: runs}
 	return []rpc.Handler{
 		api.VerifyOutline.Handle(s.ID, v.outline),
-		api.Retyped[VerifyDigestsRequest, any](VerifyObjects).Handle(s.ID, v.objects), // also serves VerifyObjectsV020
-		repair.VerifyObject.Handle(s.ID, v.object),
+		VerifyObjects.Handle(s.ID, v.digests),
+		VerifyObject.Handle(s.ID, v.object),
 		api.VerifyContent.Handle(s.ID, v.content),
 		VerifyRepair.Handle(s.ID, v.takeOffer),
 	}
@@ -114,7 +119,10 @@ type verifyRun struct {
 // digester returns the digester for a site's verification with the given name. All requests of one verification share
 // the digester, so that each stored block is read only once. A site has one digester at a time, which is dropped after
 // runIdleTimeout without a request. The caller must have admitted the site.
-func (rs *verifyRuns) digester(site, name string) *store.Digester {
+func (rs *verifyRuns) digester(site, name string) (*store.Digester, error) {
+	if name == "" { // such a caller would not know that a digest can be that of a bad block
+		return nil, fault.New(fault.Usage, "a request for digests must name its verification")
+	}
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	run, ok := rs.bySite[site]
@@ -131,7 +139,7 @@ func (rs *verifyRuns) digester(site, name string) *store.Digester {
 	}
 	run.expiry.Reset(runIdleTimeout)
 	rs.bySite[site] = run
-	return run.digester
+	return run.digester, nil
 }
 
 // admit checks that the site may follow, and waits for a free slot.
@@ -202,7 +210,10 @@ func (v verifier) digests(ctx context.Context, r VerifyDigestsRequest) (VerifyDi
 		}
 	}
 
-	digester := v.runs.digester(r.Site, r.Run)
+	digester, err := v.runs.digester(r.Site, r.Run)
+	if err != nil {
+		return reply, err
+	}
 	read := uint64(0) // bytes, for this page
 	for index, having := range v.source.Store.Reader().ObjectsOf(r.Views, r.Start.Index) {
 		for _, i := range having {
@@ -228,23 +239,21 @@ func (v verifier) digests(ctx context.Context, r VerifyDigestsRequest) (VerifyDi
 	return reply, nil
 }
 
-// object returns the digests of one object's blocks, for a follower that verifies its copy. r.Run names the
-// verification. A request without that name is answered as in release 0.2.0, where a bad block is an error.
+// object returns the digests of one object's blocks, for a follower that verifies its copy.
 func (v verifier) object(ctx context.Context, r api.VerifyDigestRequest) (store.ObjectDigest, error) {
 	release, err := v.admit(ctx, r.Site)
 	if err != nil {
 		return store.ObjectDigest{}, err
 	}
 	defer release()
-	view := store.View{Image: r.Image, Snapshot: r.Snapshot}
-	if r.Run == "" {
-		return v.digestV020(view, r.Index)
+	digester, err := v.runs.digester(r.Site, r.Run)
+	if err != nil {
+		return store.ObjectDigest{}, err
 	}
-	digester := v.runs.digester(r.Site, r.Run)
 	if r.Reread {
 		digester.Forget(r.Index)
 	}
-	object, err := digester.Digest(view, r.Index)
+	object, err := digester.Digest(store.View{Image: r.Image, Snapshot: r.Snapshot}, r.Index)
 	return object, codeNotFound(err)
 }
 

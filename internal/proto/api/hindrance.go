@@ -47,7 +47,7 @@ const (
 // The hindrances that a primary finds out by asking the site of a silent replica. It may also find [HindranceNoQuorum].
 const (
 	HindranceUnhosted    HindranceKind = "unhosted"    // the site answers, but no replayer service does
-	HindranceUnexplained HindranceKind = "unexplained" // the replica answers, and tells nothing, as up to release 0.5.0
+	HindranceUnexplained HindranceKind = "unexplained" // the replica answers, and tells nothing
 )
 
 // KnownHindrance is what a primary knows of the replica at a site.

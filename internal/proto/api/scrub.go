@@ -13,7 +13,7 @@ var ScrubStart = OfHost[ScrubRequest, Job]("scrub.start", rpc.Plain)
 type ScrubRequest struct {
 	// Bandwidth is how many bytes each copy may read per second; 0: no limit. Nil leaves a running scrub's as it is.
 	Bandwidth *uint64 `json:"bandwidth,omitempty"`
-	// Trust makes the request begin a new scrub, which settles differences. Release 0.3.0 refuses it.
+	// Trust makes the request begin a new scrub, which settles differences.
 	Trust *ScrubTrust `json:"trust,omitempty"`
 }
 
@@ -99,7 +99,7 @@ type ScrubStatus struct {
 	// Last is the result of the last completed scrub, or nil.
 	Last *ScrubResult `json:"last"`
 	// Corrected is when a repair has last replaced bytes that the host's copy had served. It is zero during a scrub, whose
-	// repairs may be incomplete, and in release 0.3.0.
+	// repairs may be incomplete.
 	Corrected events.Instant `json:"corrected,omitzero"`
 	// Next is when the next automatic scrub is due. It is zero if they are off.
 	Next events.Instant `json:"next"`

@@ -51,7 +51,7 @@ type FeedReply struct {
 	// End is the source's last mark, if the follower's mark is later. It comes with FeedShorter, or with
 	// FeedContinues if the journal is empty.
 	End events.Mark `json:"end,omitzero"`
-	// States is set if the host that feeds has checksums. It need not be the one at which the follower has registered.
+	// States is always set. Without it, a follower of release 0.6.0 would verify without checksums.
 	States bool `json:"states,omitempty"`
 }
 
@@ -93,9 +93,9 @@ type History struct {
 	More    bool                `json:"more"`    // there are earlier tags
 	End     events.Mark         `json:"end"`
 	Objects uint64              `json:"objects"` // that changed after Since
-	// Writes is when they changed. Release 0.3.0 sends none.
+	// Writes is when they changed.
 	Writes Period `json:"writes,omitzero"`
-	// Now is the time on the host's clock. Releases up to 0.3.0 send none.
+	// Now is the time on the host's clock.
 	Now events.Instant `json:"now,omitempty"`
 	// FullDisk is as in [Status].
 	FullDisk string `json:"full_disk,omitempty"`
@@ -119,7 +119,7 @@ type Split struct {
 	// Resolve lists the alternative command lines that resolve the split. Each names the site that it addresses.
 	// The one that is most likely wanted comes first.
 	Resolve []string `json:"resolve"`
-	// Choices are what Resolve shows. Releases up to 0.5.0 do not send them.
+	// Choices are what Resolve shows.
 	Choices []SplitChoice `json:"choices,omitempty"`
 	// Keep is the site whose history the first line keeps. It is empty if an operator has to compare the sides first. Why
 	// has the reason for either.
@@ -157,7 +157,7 @@ type Ahead struct {
 	// LastSeen is the time of the last contact with the source. Known is false if that is not known.
 	LastSeen events.Instant `json:"heard"`
 	Known    bool           `json:"known"`
-	// Idle is the time in seconds from the last missing entry to LastSeen. Releases up to 0.4.0 do not send it.
+	// Idle is the time in seconds from the last missing entry to LastSeen.
 	Idle float64 `json:"idle_seconds,omitempty"`
 	// Measured is set if the host has measured the time from LastSeen to [Status.Now], so that no wrong clock shortens it.
 	Measured bool `json:"measured,omitempty"`
@@ -230,7 +230,7 @@ var (
 type VerifyRequest struct {
 	// Repair repairs the damaged side from the other. Where that is unknown, the replica takes the source's content.
 	Repair bool `json:"repair"`
-	// SilenceSeconds, if positive, shortens the wait for a source that does not answer. Releases up to 0.3.0 refuse it.
+	// SilenceSeconds, if positive, shortens the wait for a source that does not answer.
 	SilenceSeconds float64 `json:"silence_seconds,omitempty"`
 }
 
@@ -252,16 +252,15 @@ type Verified struct {
 
 // Mismatch is one object, or one item of metadata, in which a copy differs.
 type Mismatch struct {
-	Image    string `json:"image"`
-	Snapshot string `json:"snapshot"` // empty: the image's current content
-	Object   uint64 `json:"object"`
-	Offset   uint64 `json:"offset"` // bytes: the start of the first block that differs
-	Length   uint64 `json:"length"` // bytes up to the end of the last one
-	Blocks   uint64 `json:"blocks"` // how many differ; 0: metadata differ
-	Bytes    uint64 `json:"bytes"`  // in those blocks
-	Repaired bool   `json:"repaired"`
-	// Damaged is empty if a node of an earlier release has made the comparison.
-	Damaged DamagedSide `json:"damaged,omitempty"`
+	Image    string      `json:"image"`
+	Snapshot string      `json:"snapshot"` // empty: the image's current content
+	Object   uint64      `json:"object"`
+	Offset   uint64      `json:"offset"` // bytes: the start of the first block that differs
+	Length   uint64      `json:"length"` // bytes up to the end of the last one
+	Blocks   uint64      `json:"blocks"` // how many differ; 0: metadata differ
+	Bytes    uint64      `json:"bytes"`  // in those blocks
+	Repaired bool        `json:"repaired"`
+	Damaged  DamagedSide `json:"damaged,omitempty"`
 	// Detail is which metadata differ, or why the mismatch could not be repaired.
 	Detail string `json:"detail,omitempty"`
 }
@@ -283,15 +282,6 @@ type VerifyOutlineRequest struct {
 	Site string `json:"site"` // UUID of the follower's site
 }
 
-// VerifyObjectsRequest asks for the digests of an image's or a snapshot's objects, from an index on. Objects without a
-// version are skipped.
-type VerifyObjectsRequest struct {
-	Site     string            `json:"site"` // UUID of the follower's site
-	Image    events.ImageID    `json:"image"`
-	Snapshot events.SnapshotID `json:"snapshot"` // 0: the image's current content
-	From     uint64            `json:"from"`
-}
-
 // VerifyObjectRequest names an object of an image or a snapshot.
 type VerifyObjectRequest struct {
 	Site     string            `json:"site"` // UUID of the follower's site
@@ -300,12 +290,10 @@ type VerifyObjectRequest struct {
 	Index    uint64            `json:"index"`
 }
 
-// VerifyDigestRequest asks for the digests and states of one object's blocks. Releases 0.1.0 and 0.2.0 know only the
-// embedded fields.
+// VerifyDigestRequest asks for the digests and states of one object's blocks.
 type VerifyDigestRequest struct {
 	VerifyObjectRequest
-	// Run names the verification. The source reads a stored block only once for all its requests. Without it, a bad
-	// block is an error.
+	// Run names the verification. The source reads a stored block only once for all its requests.
 	Run string `json:"run,omitempty"`
 	// Reread makes the source read the object again all the same.
 	Reread bool `json:"reread,omitempty"`
@@ -319,7 +307,7 @@ type VerifyContentRequest struct {
 }
 
 // SyncConfirm reports to a primary how far a follower's own journal is safe. It is sent only while
-// [events.HeadAdvanced.Confirm] requests it, so never to a release that lacks it.
+// [events.HeadAdvanced.Confirm] requests it.
 var SyncConfirm = OfHost[Confirmation, Nothing]("sync.confirm", rpc.Plain)
 
 // Confirmation is a follower's promise that a forced promotion at its site would preserve everything up to a mark, even
@@ -413,7 +401,8 @@ type PositionLastRequest struct {
 
 // PositionLastReply is the reply to a [PositionLastRequest].
 type PositionLastReply struct {
-	Sequence uint64 `json:"sequence"`
+	Sequence uint64       `json:"sequence"`
+	Level    events.Level `json:"level,omitempty"` // the host's
 }
 
 // SyncCheckRequest is a follower's periodic check that it may still follow.
@@ -428,7 +417,8 @@ type SyncCheckReply struct {
 	Disconnected bool `json:"disconnected"`
 	// Resynced, for a standby, is the number of the last resync of this copy. The standby skips the resync requests up to
 	// it when it takes over.
-	Resynced uint64 `json:"resynced,omitempty"`
+	Resynced uint64       `json:"resynced,omitempty"`
+	Level    events.Level `json:"level,omitempty"` // the host's
 }
 
 // SyncStartRequest asks for the starting state of a first sync. That is sent like an object: its JSON (store.SyncStart)
@@ -450,8 +440,7 @@ type SyncObjectsRequest struct {
 	From  uint64 `json:"from"`
 	// Imprints requests each object's version and bitmap digests, so that the caller can compare its own.
 	Imprints bool `json:"imprints,omitempty"`
-	// Most bounds the objects in the reply. Zero leaves the bound to the source. A source of release 0.1.0 rejects the
-	// field.
+	// Most bounds the objects in the reply. Zero leaves the bound to the source.
 	Most int `json:"most,omitempty"`
 }
 
@@ -478,11 +467,9 @@ type SyncObjectRequest struct {
 	// reply omits the blocks that match.
 	Have    []byte `json:"have,omitempty"`
 	Digests []byte `json:"digests,omitempty"`
-	// PartBytes bounds the data of a part. Zero means [events.ObjectPartBytesMax]. A source of release 0.1.0 rejects the
-	// field.
+	// PartBytes bounds the data of a part. Zero means [events.ObjectPartBytesMax].
 	PartBytes int `json:"part_bytes,omitempty"`
-	// States asks which blocks are good and which are bad. Without it, an object with a bad block is refused. Sources up to
-	// release 0.2.0 reject the field.
+	// States is always set. Without it, a source of release 0.6.0 would not say which blocks are good and which are bad.
 	States bool `json:"states,omitempty"`
 }
 

@@ -10,7 +10,7 @@
 //  1. The copies of the site send their stored checksums. No data are read. That settles the good blocks that no copy
 //     contradicts, which are normally all.
 //  2. They read the blocks, and send their states and the checksums of their bytes.
-//  3. The peers vote too, if the site has only one independent vote, or no majority. An earlier release votes by digests.
+//  3. The peers vote too, if the site has only one independent vote, or no majority.
 //
 // A copy that loses a vote stores the winning checksum. That makes its block bad, and the ordinary repair fetches the
 // bytes that match. So a crash in between is harmless, and the block is not served meanwhile.

@@ -14,7 +14,7 @@ const togetherMax = 10 * time.Second
 type voice struct {
 	name   string
 	peer   bool
-	origin *store.Origin // nil if it is unknown, as that of an earlier release
+	origin *store.Origin // nil if it is unknown
 }
 
 // firsthand reports whether the copy has its unproven blocks from no other.

@@ -28,7 +28,7 @@ func TestRepeatedVotesDoNotCount(t *testing.T) {
 		{"independent copies", "y x x", []voice{first, own, own}, outvoted},
 		{"a copy and its source", "y x x", []voice{own, first, refilled}, disputed},
 		{"seen from the copy", "x x y", []voice{refilled, first, own}, disputed},
-		{"an earlier release", "y x x", []voice{own, first, unknown}, disputed},
+		{"an unknown origin", "y x x", []voice{own, first, unknown}, disputed},
 		{"two copies of a third", "y x x", []voice{own, refilled, refilled}, disputed},
 		{"a peer breaks the tie", "x x y y", []voice{first, refilled, own, peer(own)}, outvoted},
 		{"a peer that was filled does not", "y x x y", []voice{own, first, refilled, peer(refilled)}, disputed},

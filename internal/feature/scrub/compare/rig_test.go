@@ -159,7 +159,7 @@ func (c *twin) revert(block uint64, with byte) {
 	})
 }
 
-// unprove makes the blocks of copies unproven, like those of an earlier release.
+// unprove makes the blocks of copies unproven, like those that were stored without checksums.
 func unprove(copies ...*twin) {
 	for _, c := range copies {
 		c.offline(func() { c.rig.must(os.Remove(filepath.Join(c.dir, "layers", "1.sum"))) })

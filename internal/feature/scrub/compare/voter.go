@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/store"
@@ -35,6 +36,11 @@ type Other struct {
 	Name  string // "node n2" or "site west"
 	Short string // see [repair.Source.Short]
 	Copy
+}
+
+// Others returns sources as the other copies of a comparison.
+func Others(sources []*repair.Source) []Other {
+	return lists.Map(sources, func(s *repair.Source) Other { return Other{s.Name, s.Short(), s} })
 }
 
 // place names an object between copies.

@@ -21,7 +21,7 @@ type Timeouts struct {
 	// space. Writers wait three times as long before they fail.
 	Crowded time.Duration
 
-	// Request bounds one request. For another site, four round trips are added to this and the next four timeouts.
+	// Request bounds one request. For another site, four round trips are added to this and the next three timeouts.
 	Request time.Duration `expires:"normally"`
 	// Fetch bounds the wait for the next part of an object.
 	Fetch time.Duration `expires:"normally"`
@@ -29,8 +29,6 @@ type Timeouts struct {
 	VerifyRequest time.Duration `expires:"normally"`
 	// Confirm is how long a confirmation may go unanswered before it is repeated.
 	Confirm time.Duration `expires:"normally"`
-	// SourceSilence is how long to wait for the next head from a source that sends one every second.
-	SourceSilence time.Duration `expires:"normally"`
 	// Handover is how long a follower waits for another process at the source to continue its feed.
 	Handover time.Duration `expires:"normally"`
 	// OtherPeers is how long a follower waits for the other peers after one that is not primary has replied.
@@ -71,7 +69,6 @@ func DefaultTimeouts() Timeouts {
 		Fetch:         20 * time.Second,
 		VerifyRequest: 30 * time.Second,
 		Confirm:       time.Second,
-		SourceSilence: 3 * time.Second,
 		Handover:      5 * time.Second,
 		OtherPeers:    time.Second,
 		OwnerRequest:  2 * time.Second,

@@ -7,7 +7,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
@@ -124,8 +123,5 @@ func (s *Session) Confirmation(complete bool) api.Confirmation {
 func (s *Source) confirm(ctx context.Context, confirmation api.Confirmation) error {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout(s.Timeouts.Confirm))
 	defer cancel()
-	target := api.TargetFunc(func(ctx context.Context, call api.Call) error {
-		return s.sendAsFollower(ctx, call, events.RevisionNewest)
-	})
-	return api.SyncConfirm.Do(ctx, target, confirmation)
+	return api.SyncConfirm.Do(ctx, api.TargetFunc(s.sendAsFollower), confirmation)
 }

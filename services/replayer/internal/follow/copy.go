@@ -238,9 +238,8 @@ func (in *Inbox) claimPending(tag events.Tag) bool {
 
 // markSafe records that the source has reported its journal safe (durable) up to p, so that the inbox's messages up to
 // p may be stored. If p is in a later tag than the last received message, nothing is marked yet. The source may have
-// lost messages of the earlier tag that are in the inbox, and only the new tag's claim tells. The result reports
-// whether the inbox waits for that claim.
-func (in *Inbox) markSafe(p events.Position) (awaitsClaim bool) {
+// lost messages of the earlier tag that are in the inbox, and only the new tag's claim tells.
+func (in *Inbox) markSafe(p events.Position) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	// safeTag is the tag of the source's latest report, even if nothing is marked below. With it, put detects a full inbox
@@ -249,14 +248,10 @@ func (in *Inbox) markSafe(p events.Position) (awaitsClaim bool) {
 		in.safeTag = p.Tag()
 		in.changed.Notify()
 	}
-	if p.Tag() > in.end.Position.Tag() {
-		return in.claimPending(p.Tag())
-	}
-	if p > in.safe {
+	if p.Tag() <= in.end.Position.Tag() && p > in.safe {
 		in.safe = p
 		in.changed.Notify()
 	}
-	return false
 }
 
 // awaitSafe waits until the source has reported the inbox's oldest message safe (durable there), and returns that

@@ -34,10 +34,10 @@ func TestInboxOfABacklogBeforeALaterTag(t *testing.T) {
 			}
 			b.drop()
 		}
-		if b.markSafe(events.At(9, 4)) {
+		if b.claimPending(9) {
 			t.Error("a claim that was safe before anything was read is missed")
 		}
-		if !b.markSafe(events.At(13, 1)) {
+		if !b.claimPending(13) {
 			t.Error("a claim that came while it was read is not waited for")
 		}
 	})

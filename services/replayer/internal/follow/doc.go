@@ -44,7 +44,7 @@
 // during an interruption, the sync starts over (sync.go).
 //
 // Each block keeps the state that it has at the source, which first tries to repair the bad ones. So a bad block stops
-// no sync, and blocks from a release without checksums are unproven. A resync or rebuild takes a whole object from its
+// no sync, and an unproven block stays unproven. A resync or rebuild takes a whole object from its
 // [Donor] only if that has no bad block. It also keeps a donor's block in place of the source's bad one, if the version
 // or the checksum proves that it is the same.
 //

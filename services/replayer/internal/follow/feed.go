@@ -169,7 +169,7 @@ func (s *Session) readMessages(ctx context.Context, journal *feed.Feed) error {
 	}
 }
 
-// headPollInterval is how often awaitHead checks for the first head. A source sends one every second.
+// headPollInterval is how often awaitHead checks for the first head.
 const headPollInterval = 20 * time.Millisecond
 
 // handleHead processes a head, the source's report of where its journal ends, which arrived at the time at. It records

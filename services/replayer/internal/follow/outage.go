@@ -40,6 +40,12 @@ func (e SiteError) Unwrap() error {
 	return hints.Errorf("%w; `%s` turns it on", e.Err, enable)
 }
 
+// isMirroringOffThere reports whether err is another site's refusal because mirroring is disabled at that site. Release
+// 0.6.0 sends no reason, only the text.
+func isMirroringOffThere(err error) bool {
+	return err != nil && (fault.ReasonOf(err) == fault.MirroringOff || strings.HasSuffix(err.Error(), " is disabled there"))
+}
+
 // siteErrors returns each [SiteError] in the tree of err.
 func siteErrors(err error) (all []SiteError) {
 	switch e := err.(type) { //nolint:errorlint // errors.As would find only the first match

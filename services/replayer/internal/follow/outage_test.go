@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"reflect"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -50,6 +51,19 @@ func TestRefusalIsShownDuringARetry(t *testing.T) {
 			if st.describeOutage(&primaryState{}, nil, &s); s.State != want {
 				t.Errorf("%s into a retry: state %s, want %s", waited, s.State, want)
 			}
+		}
+	}
+}
+
+func TestMirroringThatIsOffThereHasARemedy(t *testing.T) {
+	for refusal, want := range map[error]bool{
+		fault.New(fault.NotReady, "in any words").Because(fault.MirroringOff): true,
+		fault.New(fault.NotReady, "mirroring of pool vms is disabled there"):  true, // from release 0.6.0
+		fault.New(fault.NotReady, "it is being opened"):                       false,
+	} {
+		err := SiteError{Peer: events.PeerAdded{Site: "east", Pool: "vms"}, Err: refusal}
+		if got := strings.Contains(err.Error(), "mirror enable vms"); got != want {
+			t.Errorf("it says: %v", err)
 		}
 	}
 }

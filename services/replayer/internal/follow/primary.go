@@ -128,7 +128,7 @@ func (t *PrimaryTracker) Origin(own *Copy, now time.Time) *events.Origin {
 	if state.sourceHead != nil && state.sourceHead.Origin != nil && !state.echo {
 		o.Through = append(o.Through, state.sourceHead.Origin.Through...)
 	}
-	// Margin is how much earlier than reported the last contact may have been. Zero would mean a relay of an old release.
+	// Margin is how much earlier than reported the last contact may have been. Release 0.6.0 distrusts a zero.
 	o.Margin = max(state.lastSeen().Sub(state.lastContact()), time.Millisecond)
 	// While the primary is heard, heartbeats keep advancing the time of contact that the followers derive from this head.
 	// An earlier, proven contact may make the margin above small, but does not vouch for those later times. So the
@@ -194,7 +194,7 @@ func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
 	for first := true; ; first = false {
 		ended := !poller.Next(ctx, headSaveInterval, !first)
 		fact := t.headFact()
-		changed := fact.Head.Position != saved.Head.Position || fact.Reads != saved.Reads
+		changed := fact.Head.Position != saved.Head.Position
 		if t.snapshot().dating == undated { // the time of the last contact is unreliable, but the next process would trust it
 			fact = events.HeadHeard{}
 			changed = false
@@ -222,13 +222,13 @@ func (t *PrimaryTracker) headFact() events.HeadHeard {
 		Source:     state.headSite,
 		At:         stampOf(state.lastSeen()),
 		DivergedAt: state.divergedAt,
+		Reads:      events.RevisionNewest,
 	}
 	if earliest := state.earliestStamp(); earliest < fact.At {
 		fact.Earliest = earliest
 	}
 	if state.head != nil {
 		fact.Head = state.head.Logged
-		fact.Reads = state.head.Reads
 		if state.head.Origin != nil {
 			fact.Primary = cmp.Or(state.head.Origin.Site, state.namedPrimary)
 		}
@@ -310,9 +310,7 @@ type primaryState struct {
 type contact struct {
 	claimed time.Time     // by the source's last head; zero if no head has dated a contact
 	margin  time.Duration // by which relays may have made that too late
-	// reliable is false for a relay of a release up to 0.4.0, whose next head may take the claim back.
-	reliable bool
-	proven   time.Time // by earlier heads
+	proven  time.Time     // by earlier heads
 }
 
 // lastContact returns a time up to which the primary has certainly logged nothing beyond its last known head. It is a
@@ -352,25 +350,18 @@ func (p *primaryState) recordContact(origin *events.HeadAdvanced, seenAt time.Ti
 	}
 
 	// claimed is the time of contact according to this head, and proven is the time that earlier heads have made certain.
-	next := contact{claimed: seenAt, reliable: true, proven: p.contact.proven}
+	next := contact{claimed: seenAt, proven: p.contact.proven}
 	otherTag := p.head != nil && origin.Logged.Position.Tag() != p.head.Logged.Position.Tag()
 	switch {
 	case news && otherTag: // it may be another primary
 		next.proven = time.Time{}
-	case p.contact.reliable:
+	case !p.contact.claimed.IsZero():
 		next.proven = p.lastContact()
 	}
 
 	if relayed := origin.Origin; relayed != nil {
-		// Each relay may date the contact too late by RelayDelayMax. The last relay reports the margin of those before it,
-		// unless it is of an earlier release.
-		earlierMargin := relayed.Margin
-		if earlierMargin <= 0 {
-			earlierRelays := max(len(relayed.Through)-1, 0)
-			earlierMargin = time.Duration(earlierRelays) * host.RelayDelayMax
-		}
-		next.margin = earlierMargin + host.RelayDelayMax
-		next.reliable = relayed.Margin > 0
+		// Each relay may date the contact too late by RelayDelayMax. The last relay reports the margin of those before it.
+		next.margin = relayed.Margin + host.RelayDelayMax
 	}
 	p.contact = next
 }
@@ -391,7 +382,7 @@ const clockTolerance = time.Second
 // saved. The age of that head can only be computed from the time of day. If the saved time lies in the future, the
 // clock has changed, and the age counts as unknown.
 func (p *primaryState) restore(saved *events.HeadHeard, now time.Time) {
-	p.head = &events.HeadAdvanced{Directory: saved.Directory, Logged: saved.Head, Reads: saved.Reads}
+	p.head = &events.HeadAdvanced{Directory: saved.Directory, Logged: saved.Head}
 	if saved.Primary != "" {
 		p.head.Origin = &events.Origin{Site: saved.Primary}
 	}
@@ -493,8 +484,8 @@ func isFromRestartedRelay(origin *events.HeadAdvanced) bool {
 // its restart must have a later position.
 //
 // Any other head replaces the known head unless it is older. Even an older head does so if it has a later position, or
-// comes from the same site as the known head. The same site may correct itself, because the first head from a relay of
-// a release up to 0.4.0 can claim a recent contact although the contact ended long ago.
+// comes from the same site as the known head. The same site may correct itself, because a relay notices only after a
+// while that the primary is silent.
 func (p *primaryState) isNews(origin *events.HeadAdvanced, seenAt time.Time) bool {
 	if isFromRestartedRelay(origin) {
 		return origin.Logged.Position != 0 && (p.head == nil || origin.Logged.Position > p.head.Logged.Position)
@@ -626,8 +617,7 @@ func (p *primaryState) seen() bool { return p.head != nil && p.head.At != 0 }
 // headStale reports whether the source's position is unknown because its feed has ended or sent no head yet. A process
 // there may have released the directory, and another may have logged more already.
 func (p *primaryState) headStale() bool {
-	hasFeeds := p.source != nil && p.source.Registration.Feeds
-	return hasFeeds && (p.feed == nil || p.sourceHeadAt.IsZero())
+	return p.source != nil && (p.feed == nil || p.sourceHeadAt.IsZero())
 }
 
 // lagSample collects what is needed to compute the lag of a copy that has applied up to applied: the primary's last

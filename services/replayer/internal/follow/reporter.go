@@ -63,25 +63,19 @@ func (r *Reporter) Position(mark events.Mark) events.PositionCommitted {
 func (r *Reporter) Report(ctx context.Context, src *Source, position events.PositionCommitted) error {
 	position.Client = src.Follower
 	position.Site = src.FollowerSite
-	duplicated, err := src.report(ctx, position, r.readRevision(src))
+	duplicated, err := src.report(ctx, position)
 	if err == nil {
 		r.status.setDuplicated(duplicated)
 	}
 	return err
 }
 
-// readRevision returns the newest revision that this copy and all its followers can read.
-func (r *Reporter) readRevision(src *Source) events.Revision {
-	return r.dir.Service.Followers.Oldest(r.dir.ID, src.SiteID).Reads
-}
-
 // reportChanges reports the copy's commit position to a new source, and repeats the report whenever one of the values
-// that travel with it changes. These values are the newest format revision that this copy and its followers can read,
-// the lag that the settings allow, whether an image is quarantined, and the positions at which the histories kept for
-// restores begin. The primary needs those changes even while nothing is written.
+// that travel with it changes. These values are the lag that the settings allow, whether an image is quarantined, and
+// the positions at which the histories kept for restores begin. The primary needs those changes even while nothing is
+// written.
 func (r *Reporter) reportChanges(ctx context.Context, own *Copy, src *Source) error {
 	type values struct {
-		reads       events.Revision
 		lag         time.Duration
 		starts      events.HistoryStarts
 		quarantined bool
@@ -91,7 +85,7 @@ func (r *Reporter) reportChanges(ctx context.Context, own *Copy, src *Source) er
 	for {
 		startsChanged := own.History.WatchStarts()
 		settingsChanged := r.dir.Config.Changed()
-		current := values{reads: r.readRevision(src), lag: r.dir.lagAllowed(), quarantined: len(own.Damage().Quarantined) > 0}
+		current := values{lag: r.dir.lagAllowed(), quarantined: len(own.Damage().Quarantined) > 0}
 		current.starts, _ = own.History.Starts(ctx, src.SiteID) // empty after an error; the source then keeps the previous starts
 		var err error
 		if reported == nil || (current != *reported && ctx.Err() == nil) {

@@ -14,7 +14,6 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/feed"
-	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
@@ -75,11 +74,7 @@ func (s *Session) Supervise(ctx context.Context, work func(context.Context) erro
 	// Leaving the source cancels the requests that wait on a link that may be dead.
 	stopLeaving := context.AfterFunc(inner, s.Source.Leave)
 	defer stopLeaving()
-	if s.Source.Registration.Feeds {
-		group.Go(func() error { return s.receiveHeads(inner) })
-	} else {
-		group.Go(func() error { return s.receiveHeadsV010(inner) })
-	}
+	group.Go(func() error { return s.receiveHeads(inner) })
 	group.Go(func() error { return s.pollAdmission(inner) })
 	group.Go(func() error { return s.Source.watchNode(inner) })
 	group.Go(func() error { return s.Guards.WhileWanted(inner) })
@@ -94,7 +89,7 @@ func (s *Session) syncAndReplicate(ctx context.Context) error {
 		return fmt.Errorf("first sync from site %s: %w", s.Source.Site, err)
 	}
 	read, err := s.OpenReader(ctx)
-	if errors.Is(err, applier.ErrAhead) && !s.Source.IsPrimary() && isPrefix(ctx, err, s.Source, s.Copy.Journal) {
+	if errors.Is(err, applier.ErrAhead) && !s.Source.IsPrimary() && isPrefix(ctx, err, s.Copy.Journal) {
 		wait.Sleep(ctx, LaggingSourceDelay) // the source has to catch up with this copy
 		return ErrReconnect
 	}
@@ -119,13 +114,8 @@ func (s *Session) syncAndReplicate(ctx context.Context) error {
 // OpenReader finds where the source's journal continues this copy's, and returns a function that reads from there. It
 // returns the errors of [applier.Find].
 func (s *Session) OpenReader(ctx context.Context) (func(context.Context) error, error) {
-	mark := s.Copy.Applier.Marks().Logged
-	if s.Source.Registration.Feeds {
-		journal, err := s.openJournalFeed(ctx, mark)
-		return func(ctx context.Context) error { return s.readFeed(ctx, journal) }, err
-	}
-	from, err := s.Bookmark.resumeSequence(ctx, s.Source, mark)
-	return func(ctx context.Context) error { return s.readJournal(ctx, from) }, err
+	journal, err := s.openJournalFeed(ctx, s.Copy.Applier.Marks().Logged)
+	return func(ctx context.Context) error { return s.readFeed(ctx, journal) }, err
 }
 
 // Replicate copies the source's journal into this site's journal, until ctx ends, the link is lost, or the histories
@@ -146,12 +136,7 @@ func (s *Session) Replicate(ctx context.Context, read func(context.Context) erro
 		group.Go(func() error { return s.runConfirmations(inner) })
 	}
 	group.Go(func() error { return read(inner) })
-	err := group.Wait()
-	// The bookmark's place in the source's journal is no longer valid, so the next session must not resume there.
-	if errors.Is(err, ErrJournalChanged) {
-		s.Bookmark.stored = location{}
-	}
-	return err
+	return group.Wait()
 }
 
 // ErrJournalChanged means that a source's journal does not continue where it was last read.
@@ -160,56 +145,32 @@ var ErrJournalChanged = fmt.Errorf("the source's journal has changed: %w", ErrRe
 // isPrefix reports whether the source's journal is a prefix of long, the local journal. If so, the source merely lags
 // this copy; if not, the two have diverged. cause is the error that reported that the source's journal is the shorter
 // one. A failed lookup counts as false.
-func isPrefix(ctx context.Context, cause error, src *Source, long *bus.Log) bool {
-	if shorter, ok := errors.AsType[*shorterError](cause); ok {
-		_, err := applier.Find(ctx, long, shorter.sourceEnd)
-		return err == nil
-	}
-
-	// A source without feeds does not report its end, so it is read from its journal.
-	short := src.Journal
-	state, err := short.State(ctx)
-	if err != nil || state.Last < state.First {
+func isPrefix(ctx context.Context, cause error, long *bus.Log) bool {
+	shorter, ok := errors.AsType[*shorterError](cause)
+	if !ok {
 		return false
 	}
-	last, err := short.Get(ctx, state.Last)
-	if err != nil {
-		return false
-	}
-	message, err := events.DecodeJournal(last.Data)
-	if err != nil {
-		return false
-	}
-	_, err = applier.Find(ctx, long, message.Ends())
+	_, err := applier.Find(ctx, long, shorter.sourceEnd)
 	return err == nil
 }
 
 // pollAdmission periodically asks the source whether this site may still follow it, and returns an error when it may
 // not. Timeouts are ignored, because the goroutine that receives heads detects a silent source. If the source is not
-// ready, pollAdmission soon asks once more, because the directory may be moving to another host. A source with feeds
-// reports changes by itself, so it is asked only rarely, in case such a report was lost.
+// ready, pollAdmission soon asks once more, because the directory may be moving to another host.
 func (s *Session) pollAdmission(ctx context.Context) error {
-	normal := AdmissionInterval
-	if s.Source.Registration.Feeds {
-		normal = admissionFeedInterval
-	}
 	interval, retried := AdmissionInterval, false
 	for {
 		wait.Sleep(ctx, wait.Until(interval))
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // cancellation is a normal shutdown
 		}
-		check, err := api.SyncCheck.Call(ctx, s.Source,
-			api.SyncCheckRequest{Follower: s.Source.Follower, Site: s.Source.FollowerSite})
-		if check.Disconnected && s.Source.Registration.Feeds {
+		check, err := s.Source.check(ctx)
+		if check.Disconnected {
 			// The next session registers again, which returns ErrDisconnected if this copy is still disconnected then.
 			return ErrReconnect
 		}
-		if check.Disconnected {
-			return fmt.Errorf("site %s: %w", s.Source.Site, ErrDisconnected)
-		}
 		code := fault.CodeOf(err)
-		tolerated := code == fault.Timeout || (code == fault.NotReady && s.Source.Registration.Feeds)
+		tolerated := code == fault.Timeout || code == fault.NotReady
 		switch {
 		case code == fault.NotReady && !retried:
 			interval = LaggingSourceDelay
@@ -217,7 +178,7 @@ func (s *Session) pollAdmission(ctx context.Context) error {
 		case err != nil && !tolerated:
 			return fmt.Errorf("site %s: %w", s.Source.Site, err)
 		default:
-			interval = normal
+			interval = admissionRecheckInterval
 			retried = false
 		}
 	}
@@ -261,10 +222,6 @@ func (s *Session) receive(ctx context.Context, m bus.Message) error {
 // (durable there). After storing the demotion of a source that was primary, it returns [ErrReconnect], so that the new
 // primary is looked for.
 func (s *Session) storeSafe(ctx context.Context) error {
-	var created time.Time
-	if s.Source.Journal != nil && !s.Source.Registration.Feeds {
-		created, _ = s.Source.Journal.Opened()
-	}
 	for {
 		message, err := s.Copy.Inbox.awaitSafe(ctx)
 		if err != nil {
@@ -272,10 +229,6 @@ func (s *Session) storeSafe(ctx context.Context) error {
 		}
 		if err := s.Copy.storeOldest(ctx, message, s.Status.WhileFull); err != nil {
 			return err
-		}
-		s.Bookmark.stored = location{
-			siteID: s.Source.SiteID, stream: s.Source.Registration.Stream,
-			sequence: message.Sequence, ends: message.Decoded.Ends(), created: created,
 		}
 		s.syncForSource()
 		claim, isClaim := message.Decoded.(*events.TagClaimed)
@@ -288,15 +241,14 @@ func (s *Session) storeSafe(ctx context.Context) error {
 // Bookmark carries state from one session to the next, so that reconnecting is cheap. It needs no lock: a directory has
 // one session at a time, whose goroutines share only claimMissed.
 type Bookmark struct {
-	stored  location  // the last message stored from a source's journal
+	start   uint64    // the sequence, in the source's journal, at which the last object copy began
 	partial feed.Part // the received part of a message whose feed ended
 	hold    uint64    // the hold (see package comment) of the last object copy; zero if unknown
 
 	mismatch events.Mark // the copy's end, if the last session found that the journal does not continue it
 
-	claimAwaitedSince time.Time   // since when the source's heads name a tag whose claim has not arrived
-	claimMissed       atomic.Bool // such a claim did not arrive in time
+	claimMissed atomic.Bool // the last session ended with [errClaimBlocked]
 }
 
-// Sequence returns the sequence, in the source's journal, of the last message that the copy has. Zero means unknown.
-func (b *Bookmark) Sequence() uint64 { return b.stored.sequence }
+// Start returns the sequence, in the source's journal, of the last message before the object copy. Zero means unknown.
+func (b *Bookmark) Start() uint64 { return b.start }

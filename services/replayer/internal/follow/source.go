@@ -1,7 +1,6 @@
 package follow
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,11 +25,11 @@ import (
 // tripsMax is how many of the link's current round trip times are added to a request's timeout.
 const tripsMax = 4
 
-// AdmissionInterval is how often a follower checks that its source still admits this site. admissionFeedInterval
-// applies to a source with feeds.
+// AdmissionInterval is how soon a follower notices that it may no longer follow its source. The source says so on its
+// feeds, so after the first check the follower asks only every admissionRecheckInterval, in case that was lost.
 const (
-	AdmissionInterval     = 3 * time.Second
-	admissionFeedInterval = 30 * time.Minute
+	AdmissionInterval        = 3 * time.Second
+	admissionRecheckInterval = 30 * time.Minute
 )
 
 // Source is the host of another copy of a directory, at any site. It provides its journal, heads and objects, and
@@ -55,12 +54,7 @@ type Source struct {
 
 	Registration   source.SyncBeginReply // its reply to the registration
 	Journal        *bus.Log
-	resumeAt       location  // where to resume in the previously followed journal; zero if unknown
 	journalCreated time.Time // creation time of the journal that is fed; zero before the first feed
-
-	// HasChecksums is true if the release of its current host has checksums. A registration outlasts a move of the
-	// directory to another host, as in a rolling upgrade, so each new feed updates this.
-	HasChecksums atomic.Bool
 }
 
 // Dial joins the link to a site. The caller must call Leave on the result.
@@ -82,25 +76,10 @@ func Dial(ctx context.Context, links *link.Links, peer events.PeerAdded, rate *R
 
 // OnSameLink returns a source for single requests about a directory over the link of s. It needs no Leave.
 func (s *Source) OnSameLink(directory events.DirectoryID) *Source {
-	return &Source{Link: s.Link, peer: s.peer, pass: s.pass, Timeouts: s.Timeouts, Ended: s.Ended, Directory: directory}
-}
-
-// location identifies a message in a source's journal.
-type location struct {
-	siteID, stream string
-	sequence       uint64
-	ends           events.Mark
-	created        time.Time // creation time of the stream; zero if unknown
-}
-
-// JournalHas reports whether the journal's message at sequence ends at the mark ends.
-func JournalHas(ctx context.Context, journal *bus.Log, sequence uint64, ends events.Mark) bool {
-	m, err := journal.Get(ctx, sequence)
-	if err != nil {
-		return false
+	return &Source{
+		Directory: directory, Follower: s.Follower, FollowerSite: s.FollowerSite,
+		Link: s.Link, peer: s.peer, pass: s.pass, Timeouts: s.Timeouts, Ended: s.Ended,
 	}
-	message, err := events.DecodeJournal(m.Data)
-	return err == nil && message.Ends().Same(ends)
 }
 
 // IsPrimary reports whether the source is currently the directory's primary.
@@ -117,7 +96,7 @@ func (s *Source) Register(ctx context.Context, committed events.Mark, copying bo
 	defer cancel()
 	reply, err := source.SyncBegin.Call(ctx, s,
 		api.SyncBeginRequest{Follower: s.Follower, Site: s.FollowerSite, Mark: committed, Copying: copying})
-	s.SetRegistration(reply)
+	s.Registration = reply
 	if err != nil {
 		return err
 	}
@@ -127,10 +106,9 @@ func (s *Source) Register(ctx context.Context, committed events.Mark, copying bo
 	return nil
 }
 
-// SetRegistration records the source's reply to a registration.
-func (s *Source) SetRegistration(reply source.SyncBeginReply) {
-	s.Registration = reply
-	s.HasChecksums.Store(reply.States)
+// check asks the source whether this copy may still follow it.
+func (s *Source) check(ctx context.Context) (api.SyncCheckReply, error) {
+	return api.SyncCheck.Call(ctx, s, api.SyncCheckRequest{Follower: s.Follower, Site: s.FollowerSite})
 }
 
 // OpenJournal opens the journal that the source named in its reply to Register.
@@ -143,11 +121,17 @@ func (s *Source) OpenJournal(ctx context.Context) (err error) {
 
 // ReadJournal opens the source's journal, whose name is stream, for reading through its host.
 func (s *Source) ReadJournal(ctx context.Context, stream string) (*bus.Log, error) {
-	journal, err := s.Link.Bulk.RelayedLog(ctx, stream, s.excerpt)
-	if rpc.IsNoResponder(err) {
-		return s.readJournalV060(ctx, stream)
+	host, err := s.check(ctx)
+	if err != nil {
+		return nil, err
 	}
-	return journal, err
+	if host.Level >= events.LevelPasses {
+		return s.Link.Bulk.RelayedLog(ctx, stream, s.excerpt)
+	}
+	// A host of release 0.6.0 reads it for no other, but its site lets peers ask JetStream.
+	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
+	defer cancel()
+	return s.Link.Bulk.ExistingLog(ctx, stream)
 }
 
 // excerpt is the [bus.Relay] of the source's journal. Its replies are large, so they share the connection of objects.
@@ -163,11 +147,7 @@ func (s *Source) openFeed(ctx context.Context, r api.FeedRequest, partial feed.P
 	r.Follower = s.Follower
 	r.Site = s.FollowerSite
 	return s.Link.Feeds.Open(ctx, r, partial, func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
-		reply, err := api.SyncFeed.Call(ctx, s, r)
-		if err == nil {
-			s.HasChecksums.Store(reply.States)
-		}
-		return reply, err
+		return api.SyncFeed.Call(ctx, s, r)
 	})
 }
 
@@ -182,10 +162,10 @@ func (s *Source) renewHold(ctx context.Context, hold uint64) bool {
 	return fault.CodeOf(err) == fault.NotFound // a valid hold gives NotFound, because layer zero does not exist
 }
 
-// report sends this follower's commit position to the source. reads is the newest format revision that this copy and
-// its followers can read. duplicated means that another copy reports under the same name.
-func (s *Source) report(ctx context.Context, position events.PositionCommitted, reads events.Revision) (duplicated bool, err error) {
-	reply, err := api.PositionReport.Call(ctx, s.reading(reads), api.PositionReportRequest{Position: position})
+// report sends this follower's commit position to the source. duplicated means that another copy reports under the same
+// name.
+func (s *Source) report(ctx context.Context, position events.PositionCommitted) (duplicated bool, err error) {
+	reply, err := api.PositionReport.Call(ctx, s, api.PositionReportRequest{Position: position})
 	return reply.Twice, err
 }
 
@@ -264,38 +244,44 @@ func (s *Source) bind(ctx context.Context) (context.Context, context.CancelFunc)
 }
 
 // Send sends a request to the directory's host at the source. It always has a timeout, because a source that restarts
-// before it replies never replies.
+// before it replies never replies. After a timeout, the link checks whether another node of the source's site would
+// reach the host.
 func (s *Source) Send(ctx context.Context, call api.Call) error {
-	return s.reading(events.RevisionNewest).Send(ctx, call)
-}
-
-// reading returns a target for requests to the directory's host at the source. Each request has a timeout, and carries
-// reads, the newest format revision that this copy and its followers can read. After a timeout, the link checks whether
-// another node of the source's site would reach the host.
-func (s *Source) reading(reads events.Revision) api.Target {
-	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
-		ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
-		defer cancel()
-		err := s.sendAsFollower(ctx, call, reads)
-		if fault.CodeOf(err) == fault.Timeout {
-			s.CheckNode()
-		}
-		return err
-	})
+	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
+	defer cancel()
+	err := s.sendAsFollower(ctx, call)
+	if fault.CodeOf(err) == fault.Timeout {
+		s.CheckNode()
+	}
+	return err
 }
 
 // sendAsFollower sends a request with what proves this follower's site: its pass, or within a site the subject.
-func (s *Source) sendAsFollower(ctx context.Context, call api.Call, reads events.Revision) error {
-	send := func(id events.DirectoryID) error {
-		return api.AsFollower(api.ToHost(s.Link.Talk.Conn(), id), reads).Send(rpc.WithPass(ctx, s.pass), call)
+func (s *Source) sendAsFollower(ctx context.Context, call api.Call) error {
+	id := s.Directory
+	inside, err := s.goesInside(ctx, call.Request)
+	if err != nil {
+		return err
 	}
-	changesRecord := call.Request == source.SyncBegin.Spec || call.Request == api.PositionReport.Spec
-	if s.peer.SameSite && changesRecord {
-		if err := send(api.Inside(s.Directory)); !rpc.IsNoResponder(err) { // as from a host of release 0.6.0
-			return err
-		}
+	if inside {
+		id = api.Inside(id)
 	}
-	return send(s.Directory)
+	return api.AsFollower(api.ToHost(s.Link.Talk.Conn(), id), events.RevisionNewest).Send(rpc.WithPass(ctx, s.pass), call)
+}
+
+// goesInside reports whether a request must go to [api.Inside]. Within a site, those do that change the follower's
+// record, unless the host is of release 0.6.0. The directory may move between nodes of both releases, so the host is
+// asked for its level each time, with a query that it refuses only if it would refuse the request too.
+func (s *Source) goesInside(ctx context.Context, request api.Spec) (bool, error) {
+	switch {
+	case s.peer.SameSite && request == source.SyncBegin.Spec:
+		host, err := s.check(ctx)
+		return host.Level >= events.LevelPasses, err
+	case s.peer.SameSite && request == api.PositionReport.Spec:
+		host, err := api.PositionLast.Call(ctx, s, api.PositionLastRequest{Follower: s.Follower})
+		return host.Level >= events.LevelPasses, err
+	}
+	return false, nil
 }
 
 // CheckNode moves the link to another node of the source's site, if only that reaches the directory's host.
@@ -348,7 +334,7 @@ func (s *Source) fetchStart(ctx context.Context) (store.SyncStart, error) {
 // source omits the blocks that equal those in have. onPart is called with the size of each part that arrives.
 func (s *Source) fetchObject(ctx context.Context, id objectID, have store.ObjectCopy, onPart func(bytes int)) (store.ObjectCopy, error) {
 	request := api.SyncObjectRequest{
-		Hold: s.Registration.Hold, Layer: uint32(id.layer), Index: id.index, PartBytes: s.partBytes(), States: s.Registration.States,
+		Hold: s.Registration.Hold, Layer: uint32(id.layer), Index: id.index, PartBytes: s.partBytes(), States: true,
 	}
 	if len(have.Data) > 0 {
 		request.Have = source.EncodeBitmap(have.Blocks)
@@ -358,12 +344,8 @@ func (s *Source) fetchObject(ctx context.Context, id objectID, have store.Object
 }
 
 // partBytes returns the size of the parts in which objects are requested. That is an eighth of the link's window (the
-// bytes that may be in flight), or less under a peer's bandwidth cap. It returns zero for a source of release 0.1.0,
-// which chooses the size itself.
+// bytes that may be in flight), or less under a peer's bandwidth cap.
 func (s *Source) partBytes() int {
-	if !s.Registration.Feeds {
-		return 0
-	}
 	size := min(s.Link.Window.Limit()/8, events.ObjectPartBytesMax)
 	if rate := s.Link.SyncLane.Rate(); rate > 0 {
 		underCap := max(int64(rate/cappedPartsPerSecond), cappedPartBytesMin)
@@ -415,7 +397,7 @@ func fetch[Body any](
 
 	// Each requested part reserves size bytes of the window, which are given back when it arrives or the fetch ends.
 	window := s.Link.Window
-	size := int64(cmp.Or(s.partBytes(), events.ObjectPartBytesMax))
+	size := int64(s.partBytes())
 	if err := s.reserve(ctx, size); err != nil {
 		return object, err
 	}

@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/tier"
+	"tidemark/internal/host/source"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/proto/api"
@@ -60,18 +61,46 @@ func TestLostAnswerEndsTheListingOfObjects(t *testing.T) {
 	}
 }
 
-// The first head of a source of the first release may be as late over a link as each later one.
-func TestFirstHeadMayBeLate(t *testing.T) {
-	tier.Long(t)
+func TestFollowerOfTheSameSiteGoesInsideByTheLevelOfItsHost(t *testing.T) {
 	t.Parallel()
-	src := sourceAt(sitetest.Start(t, "east"))
-	src.Timeouts.SourceSilence = 100 * time.Millisecond
-	src.Link.Window.Fit(feed.Sample{Trip: 500 * time.Millisecond})
-	began := time.Now()
-	err := (&Session{Source: src}).receiveHeadsV010(t.Context())
-	if waited := time.Since(began); !errors.Is(err, errLost) || waited < src.Timeouts.SourceSilence+tripsMax*500*time.Millisecond {
-		t.Errorf("after %s: %v", waited, err)
+	at := sitetest.Start(t, "east")
+	for level, listening := range map[events.Level]events.DirectoryID{events.LevelOldest: eastID, events.LevelPasses: api.Inside(eastID)} {
+		stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log,
+			answering(api.SyncCheck, eastID, api.SyncCheckReply{Level: level}),
+			answering(api.PositionLast, eastID, api.PositionLastReply{Level: level}),
+			answering(source.SyncBegin, listening, source.SyncBeginReply{}),
+			answering(api.PositionReport, listening, api.PositionReportReply{}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		src := sourceAt(at)
+		src.peer.SameSite = true
+		if err := errors.Join(src.Register(t.Context(), events.Mark{}, false), src.Unregister(t.Context())); err != nil {
+			t.Errorf("level %d: %v", level, err)
+		}
+		stop()
 	}
+}
+
+func TestJournalOfAHostOfThePreviousLevelIsReadAtJetStream(t *testing.T) {
+	t.Parallel()
+	at := sitetest.Start(t, "east")
+	stream := events.Stream{Name: "JOURNAL_x", Subjects: []string{"tidemark.test.x"}, MaxBytes: 1 << 20}
+	if _, err := at.Bus.OpenLog(t.Context(), stream); err != nil {
+		t.Fatal(err)
+	}
+	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, answering(api.SyncCheck, eastID, api.SyncCheckReply{}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stop()
+	if _, err := sourceAt(at).ReadJournal(t.Context(), stream.Name); err != nil {
+		t.Error(err)
+	}
+}
+
+func answering[Body, Reply any](request api.HostRequest[Body, Reply], id events.DirectoryID, reply Reply) rpc.Handler {
+	return request.Handle(id, func(context.Context, Body) (Reply, error) { return reply, nil })
 }
 
 // What has come of a message is kept until a source is there that goes on with it.

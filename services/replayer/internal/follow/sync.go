@@ -106,13 +106,8 @@ func (s *Session) beginSync(ctx context.Context, start store.SyncStart) error {
 		return err
 	}
 	s.Copy.Applier.Rebase()
-	s.StartAt(start.Sequence, start.Mark)
+	s.Bookmark.start = start.Sequence
 	return nil
-}
-
-// StartAt records that the copy ends at the mark ends, which is at sequence in the source's journal.
-func (s *Session) StartAt(sequence uint64, ends events.Mark) {
-	s.Bookmark.stored = location{siteID: s.Source.SiteID, stream: s.Source.Registration.Stream, sequence: sequence, ends: ends}
 }
 
 // CanResumeSync reports whether an interrupted first sync may resume from a source whose history has the given claims.

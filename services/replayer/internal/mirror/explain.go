@@ -10,8 +10,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// A peer that has not taken failuresMax explanations in a row, such as one of a release up to 0.5.0, gets one only each
-// unheardInterval.
+// A peer that has not taken failuresMax explanations in a row gets one only each unheardInterval.
 const (
 	failuresMax     = 5
 	unheardInterval = 15 * time.Second

@@ -23,7 +23,7 @@ func (s *Selector) join(ctx context.Context, own *follow.Copy, src *Remote) erro
 	s.departures.cancel(s.Dir.Name, src.SiteID)
 	// The source may have accepted the registration already, while its state was queried; see resume.
 	if src.registered {
-		return src.OpenJournalIfV010(ctx)
+		return nil
 	}
 	err := s.compare(ctx, own, src)
 	// A source that has applied less than this copy can still be followed, if its journal reaches this copy's end.
@@ -44,9 +44,6 @@ func (s *Selector) join(ctx context.Context, own *follow.Copy, src *Remote) erro
 		return err
 	}
 
-	if err := src.OpenJournalIfV010(ctx); err != nil {
-		return err
-	}
 	if previous := s.Last(); previous != nil && previous.SiteID != src.SiteID {
 		s.leaveFormer(previous)
 	}

@@ -129,9 +129,6 @@ func (r *Resync) newSession(staging *store.Store, src *Remote) *follow.Session {
 	next := &follow.Copy{Copy: host.Borrow(r.Dir.Directory, staging, src.Journal, onCommit)}
 	s := r.selector.NewSession(next, src)
 	r.Status.Enter(follow.Resyncing, nil)
-	if mark, sequence := staging.Committed(); sequence > 0 {
-		s.StartAt(sequence, mark)
-	}
 	return s
 }
 

@@ -251,18 +251,17 @@ func (s *Selector) query(ctx context.Context, own *follow.Copy, binding Binding,
 		return nil, err
 	}
 
-	// Opening the bookmark and resuming share a round trip with the query for the source's state.
-	var pending sync.WaitGroup
-	pending.Go(func() { s.bookmark.Preopen(ctx, src.Source) })
-	resumed := make(chan *resumeReply, 1)
+	// Resuming shares a round trip with the query for the source's state.
+	var resuming sync.WaitGroup
+	var resumed *resumeReply
 	inner, cancel := context.WithCancel(ctx)
 	defer cancel()
-	pending.Go(func() { resumed <- s.resume(inner, own, src) })
+	resuming.Go(func() { resumed = s.resume(inner, own, src) })
 	resolveErr := src.refreshState(ctx, s.Dir.Name)
 	if err = s.checkRemoval(ctx, src, resolveErr); err != nil {
 		cancel()
 	}
-	pending.Wait()
+	resuming.Wait()
 
 	src.CheckNode()
 	src.owner = src.SiteID == binding.owner
@@ -279,9 +278,9 @@ func (s *Selector) query(ctx context.Context, own *follow.Copy, binding Binding,
 		src.Close()
 		return nil, err
 	}
-	if r := <-resumed; r != nil && r.directory == src.Directory {
+	if resumed != nil && resumed.directory == src.Directory {
 		src.registered = true
-		src.SetRegistration(r.begin)
+		src.Registration = resumed.begin
 	}
 	return src, nil
 }

@@ -48,8 +48,7 @@ func (f *Follower) handlers(own *follow.Copy) []rpc.Handler {
 // copy and has fallen silent, the function adds the length of that silence. opened is when this copy was opened, and no
 // silence is counted from before then.
 //
-// It skips the primary's site, which is still listed as a follower only because it was once a replica. It also skips
-// replicas of release 0.1.0, because silence is measured on feeds, which that release does not use.
+// It skips the primary's site, which is still listed as a follower only because it was once a replica.
 func (f *Follower) addSilence(own *follow.Copy, opened time.Time) func(*api.JournalState) {
 	return func(j *api.JournalState) {
 		s := f.Dir.Service
@@ -58,8 +57,7 @@ func (f *Follower) addSilence(own *follow.Copy, opened time.Time) func(*api.Jour
 			if i < 0 || c.Site == s.Node.Site.UUID {
 				continue
 			}
-			usesNoFeed := c.Reads == 0
-			if c.Site == f.Status.Primary.SiteID() || usesNoFeed {
+			if c.Site == f.Status.Primary.SiteID() {
 				continue
 			}
 			quiet := min(time.Since(opened), time.Since(own.Heads.Journal().LastSeen(c.Client)))

@@ -162,7 +162,7 @@ func (h *OwnerHeads) locate(ctx context.Context, r *store.Store, hint uint64) (*
 	defer cancel()
 	mark, sequence := r.Committed()
 	sequence = max(sequence, hint)
-	if sequence == 0 || !follow.JournalHas(ctx, journal, sequence, mark) {
+	if sequence == 0 || !journalHas(ctx, journal, sequence, mark) {
 		if sequence, err = h.find(ctx, journal, mark, sequence); err != nil {
 			return nil, classifyReadError(err)
 		}
@@ -175,6 +175,16 @@ func (h *OwnerHeads) locate(ctx context.Context, r *store.Store, hint uint64) (*
 		}
 	}
 	return journal, r.ContinueIn(sequence)
+}
+
+// journalHas reports whether the journal's message at sequence ends at the mark ends.
+func journalHas(ctx context.Context, journal *bus.Log, sequence uint64, ends events.Mark) bool {
+	m, err := journal.Get(ctx, sequence)
+	if err != nil {
+		return false
+	}
+	message, err := events.DecodeJournal(m.Data)
+	return err == nil && message.Ends().Same(ends)
 }
 
 // find returns the sequence number after which the journal continues mark; zero means from the journal's start.

@@ -186,8 +186,9 @@ func (h *healthReporter) updateRegistration(ctx context.Context, condition event
 	if wasDisconnected && wanted {
 		wanted = journalContinues(ctx, own, own.Applier.Marks().Logged, h.dir.Timeouts.OwnerRequest)
 	}
-	ofOtherRelease := known && record.Reads != events.RevisionNewest
-	if wanted != connected || ofOtherRelease {
+	// An owner of release 0.6.0 logs only entries that the stored record of each copy can read.
+	readsLess := known && record.Reads != events.RevisionNewest
+	if wanted != connected || readsLess {
 		reconnect := wanted && !connected
 		if err := h.announce(ctx, mark, wanted, reconnect); err != nil {
 			return err

@@ -274,7 +274,7 @@ func (rp *Repairer) fill(ctx context.Context, s *follow.Session, old *follow.Don
 			return err
 		}
 	}
-	if _, err := rp.heads.locate(ctx, staging, rp.bookmark.Sequence()); err != nil {
+	if _, err := rp.heads.locate(ctx, staging, rp.bookmark.Start()); err != nil {
 		return err
 	}
 	next.Applier.Rebase()

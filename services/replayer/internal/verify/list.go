@@ -27,7 +27,6 @@ type view struct {
 	store.View
 	image, snapshot string // their names
 	objectSize      uint64
-	clone           bool
 	skipped         atomic.Bool // it was removed meanwhile, or a side has quarantined it
 }
 
@@ -50,7 +49,7 @@ func viewsOf(outline store.Outline) (views []*view) {
 		})
 	}
 	for _, img := range outline.Images {
-		views = append(views, &view{View: store.View{Image: img.ID}, image: img.Name, objectSize: img.ObjectSize, clone: img.Parent != 0})
+		views = append(views, &view{View: store.View{Image: img.ID}, image: img.Name, objectSize: img.ObjectSize})
 	}
 	return views
 }
@@ -84,71 +83,58 @@ func (rs rows) at(index uint64) row {
 	return rs[index]
 }
 
-// listFunc adds the next page of the source's objects to rows. The rows before the returned index are then complete. It
-// returns [store.ObjectsMax] after the last page.
-type listFunc func(ctx context.Context, into rows) (complete uint64, err error)
-
-// list returns the function that lists the source's objects page by page. Each call adds the digests of one page to
-// into, and returns the object index before which all images and snapshots are completely listed. After the last page,
-// that index is [store.ObjectsMax].
-func (v *verification) list() listFunc {
-	request := source.VerifyDigestsRequest{Run: v.name, Views: v.storeViews()}
-	request.Site = v.site()
-	return func(ctx context.Context, into rows) (uint64, error) {
-		var page source.VerifyDigestsReply
-		_, err := v.query(ctx, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
-			page, err = source.VerifyObjects.Call(ctx, overBulk(src), request)
-			return 0, err
-		})
-		if err != nil {
-			return 0, err
-		}
-		for image, why := range page.Quarantined {
-			v.skipQuarantined(image, api.DamagedSource, why)
-		}
-		for _, o := range page.Objects {
-			if o.View < 0 || o.View >= len(v.views) {
-				return 0, fault.New(fault.Corrupt, "the source lists an object of view %d, of %d", o.View, len(v.views))
-			}
-			into.at(o.Index)[o.View] = &o.ObjectDigest
-		}
-		if page.Next == nil {
-			return store.ObjectsMax, nil
-		}
-		if page.Next.Compare(request.Start) <= 0 {
-			return 0, notAdvancing(page.Next.Index, request.Start.Index)
-		}
-		request.Start = *page.Next
-		return request.Start.Index, nil
+// list adds the digests of one page of the source's objects, from start on, to into. It returns the start of the next
+// page, so the rows before that index are complete. After the last page, the index is [store.ObjectsMax].
+func (v *verification) list(ctx context.Context, start source.VerifyCursor, into rows) (next source.VerifyCursor, err error) {
+	request := source.VerifyDigestsRequest{Site: v.site(), Run: v.name, Views: v.storeViews(), Start: start}
+	var page source.VerifyDigestsReply
+	_, err = v.query(ctx, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
+		page, err = source.VerifyObjects.Call(ctx, overBulk(src), request)
+		return 0, err
+	})
+	if err != nil {
+		return next, err
 	}
+	for image, why := range page.Quarantined {
+		v.skipQuarantined(image, api.DamagedSource, why)
+	}
+	for _, o := range page.Objects {
+		if o.View < 0 || o.View >= len(v.views) {
+			return next, fault.New(fault.Corrupt, "the source lists an object of view %d, of %d", o.View, len(v.views))
+		}
+		into.at(o.Index)[o.View] = &o.ObjectDigest
+	}
+	switch {
+	case page.Next == nil:
+		return source.VerifyCursor{Index: store.ObjectsMax}, nil
+	case page.Next.Compare(start) <= 0:
+		return next, fault.New(fault.Corrupt, "the source's list of objects does not advance: index %d follows %d", page.Next.Index, start.Index)
+	}
+	return *page.Next, nil
 }
 
-func notAdvancing(next, from uint64) error {
-	return fault.New(fault.Corrupt, "the source's list of objects does not advance: index %d follows %d", next, from)
-}
-
-// compareObjects compares all objects that the replica or its source has. list supplies the source's objects page by
-// page. They are compared in rows, where a row is the objects with one index in all images and snapshots. Several rows
-// are compared concurrently, and meanwhile the source reads its next page.
-func (v *verification) compareObjects(ctx context.Context, list listFunc) error {
+// compareObjects compares all objects that the replica or its source has. They are compared in rows, where a row is the
+// objects with one index in all images and snapshots. Several rows are compared concurrently, and meanwhile the source
+// reads its next page.
+func (v *verification) compareObjects(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(Concurrency + 1) // one more for the goroutine that lists
 	group.Go(func() error {
 		pending := rows{}
 		views := v.storeViews()
-		for from := uint64(0); from < store.ObjectsMax; {
-			complete, err := list(ctx, pending)
+		for from := (source.VerifyCursor{}); from.Index < store.ObjectsMax; {
+			next, err := v.list(ctx, from, pending)
 			if err != nil {
 				return err
 			}
-			v.addOwn(pending, views, from, complete)
+			v.addOwn(pending, views, from.Index, next.Index)
 			for _, index := range slices.Sorted(maps.Keys(pending)) {
-				if objects := pending[index]; index < complete {
+				if objects := pending[index]; index < next.Index {
 					group.Go(func() error { return v.compareRow(ctx, index, objects) })
 					delete(pending, index)
 				}
 			}
-			from = complete
+			from = next
 		}
 		return nil
 	})
@@ -175,19 +161,12 @@ func (v *verification) addOwn(into rows, views []store.View, from, to uint64) {
 // number of each such view to the source's digest, or to nil if the source did not list the object. A view that was
 // removed meanwhile is skipped: the journal removes it on both sides, so it cannot differ.
 func (v *verification) compareRow(ctx context.Context, index uint64, objects row) error {
-	compare := func(c *comparison, sample *store.ObjectDigest) error {
-		_, err := c.run(ctx, sample)
-		return err
-	}
-	if v.sourceV020 {
-		compare = compareV020(ctx, objects)
-	}
 	for _, i := range slices.Sorted(maps.Keys(objects)) {
 		c := comparison{verification: v, view: v.views[i], index: index}
 		if c.view.skipped.Load() {
 			continue
 		}
-		err := compare(&c, objects[i])
+		err := c.run(ctx, objects[i])
 		switch {
 		case isRemoved(err):
 			c.view.skipped.Store(true)

@@ -7,7 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/host/repair"
+	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/services/replayer/internal/follow"
@@ -22,13 +22,13 @@ type comparison struct {
 }
 
 // run compares the object, and reports a mismatch. sample is the source's digest, or nil if the source did not list
-// the object. It returns the source's digest that it has compared with.
-func (c *comparison) run(ctx context.Context, sample *store.ObjectDigest) (store.ObjectDigest, error) {
+// the object.
+func (c *comparison) run(ctx context.Context, sample *store.ObjectDigest) error {
 	m, err := c.align(ctx, sample, false)
-	if err == nil && !m.equal() {
-		err = c.reportMismatch(ctx, m)
+	if err != nil || m.equal() {
+		return err
 	}
-	return m.source, err
+	return c.reportMismatch(ctx, m)
 }
 
 // isRemoved reports whether err means that its image or snapshot no longer exists.
@@ -66,13 +66,9 @@ func (c *comparison) align(ctx context.Context, sample *store.ObjectDigest, rere
 }
 
 // sourceDigest requests the digests of the object's blocks.
-func (c *comparison) sourceDigest(ctx context.Context, src *follow.Source, reread bool) (d store.ObjectDigest, err error) {
-	if c.sourceV020 {
-		d, err = c.sourceDigestV020(ctx, src)
-	} else {
-		request := api.VerifyDigestRequest{VerifyObjectRequest: c.request(), Run: c.name, Reread: reread}
-		d, err = repair.VerifyObject.Call(ctx, overBulk(src), request)
-	}
+func (c *comparison) sourceDigest(ctx context.Context, src *follow.Source, reread bool) (store.ObjectDigest, error) {
+	request := api.VerifyDigestRequest{VerifyObjectRequest: c.request(), Run: c.name, Reread: reread}
+	d, err := source.VerifyObject.Call(ctx, overBulk(src), request)
 	if err == nil {
 		err = c.checkBlocks(&d)
 	}

@@ -140,7 +140,6 @@ type verification struct {
 	pace     *job.Meter
 
 	sourceSite string
-	sourceV020 bool // its release has no checksums
 
 	mu      sync.Mutex // protects the fields below
 	found   api.Verified
@@ -193,11 +192,7 @@ func (v *verification) run(ctx context.Context) error {
 	v.meter = follow.NewJobMeter(bytes)
 	v.status.Jobs.Meter.Store(v.meter)
 
-	list := v.list()
-	if v.sourceV020 {
-		list = v.listV020()
-	}
-	if err := v.compareObjects(ctx, list); err != nil {
+	if err := v.compareObjects(ctx); err != nil {
 		return err
 	}
 	if v.repair && v.found.MismatchesTotal > 0 {
@@ -228,7 +223,6 @@ func (v *verification) compareOutline(ctx context.Context) (store.Outline, error
 		release, err := v.queryAhead(ctx, try, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
 			remote, err = src.FetchOutline(ctx, v.site())
 			v.sourceSite = src.Site
-			v.sourceV020 = !src.HasChecksums.Load()
 			return remote.Mark.Position, err
 		})
 		if err != nil {
