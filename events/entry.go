@@ -247,46 +247,8 @@ func DecodeEntry(b []byte) (Entry, error) {
 	return e, r.finish()
 }
 
-// Revision numbers the additions to the journal's format. A copy stops at an entry that it cannot decode. So each copy
-// reports the newest revision that it reads, and the owner appends no entry of a revision that any known copy cannot
-// read. Release 0.1.0 reports nothing, which is zero.
+// Revision numbers the additions that releases up to 0.6.0 have made to the journal's format. Further ones wait for a [Level].
 type Revision uint16
 
-// The revisions.
-const (
-	RevisionLocal      Revision = 1 // [FeatureLocal]
-	RevisionJobs       Revision = 2 // jobs and restore points: job.go, history.go
-	RevisionShared     Revision = 3 // [FeatureShared]
-	RevisionSchedules  Revision = 4 // schedule.go, freeze.go
-	RevisionContinuous Revision = 5 // [BackupSettings].ContinuousSeconds
-	RevisionParcels    Revision = 6 // [ImageFilled]
-
-	// RevisionNewest is the newest revision that this program reads.
-	RevisionNewest = RevisionParcels
-)
-
-// RevisionOf returns the revision of the journal's format that introduced the kind of the event e. It returns zero for
-// a kind that every release can read. Later revisions have added higher ranges of kinds, except for [ImageFilled].
-func RevisionOf(e Event) Revision {
-	switch k := e.kind(); {
-	case k == kindImageFilled:
-		return RevisionParcels
-	case k >= kindScheduleSet:
-		return RevisionSchedules
-	case k >= kindJobCreated:
-		return RevisionJobs
-	}
-	return 0
-}
-
-// RevisionOfFeature returns the revision of the journal's format that introduced a feature of images. It returns zero
-// for a feature that needs no particular revision.
-func RevisionOfFeature(feature string) Revision {
-	switch feature {
-	case FeatureLocal:
-		return RevisionLocal
-	case FeatureShared:
-		return RevisionShared
-	}
-	return 0
-}
+// RevisionNewest is sent and stored as a constant, because release 0.6.0 withholds features from a copy that states less.
+const RevisionNewest Revision = 6

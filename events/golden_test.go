@@ -61,7 +61,7 @@ func fixtures() []fixture {
 		all = append(all, batchFixture(name, []Entry{sampleEntry(e)}))
 	}
 	released := sampleEvents()
-	maps.DeleteFunc(released, func(_ string, e Event) bool { return RevisionOf(e) > 0 })
+	maps.DeleteFunc(released, func(_ string, e Event) bool { return e.kind() == kindImageFilled || e.kind() >= kindJobCreated })
 	all = append(all, batchFixture("batch", entriesOf(firstEvents())), batchFixture("batch_all", entriesOf(released)))
 	part := sampleEntry(Written{Image: 3, Offset: 1 << 20, Data: []byte("part")})
 	part.Part = Part{Index: 1, Count: 128}
@@ -108,9 +108,9 @@ func fixtures() []fixture {
 			Directory: sampleID, Client: "west.n1", Source: "east", Head: sampleMark(), At: sampleInstant,
 		}),
 		factFixture("head_heard_reads", &HeadHeard{
-			Directory: sampleID, Client: "west.n1", Source: "east", Head: sampleMark(), At: sampleInstant, Reads: RevisionSchedules,
+			Directory: sampleID, Client: "west.n1", Source: "east", Head: sampleMark(), At: sampleInstant, Reads: 4,
 		}),
-		factFixture("head_reads", &HeadAdvanced{Directory: sampleID, Logged: sampleMark(), Safe: sampleMark(), At: sampleInstant, Reads: RevisionSchedules}),
+		factFixture("head_reads", &HeadAdvanced{Directory: sampleID, Logged: sampleMark(), Safe: sampleMark(), At: sampleInstant, Reads: 4}),
 		factFixture("head_passed_on", &HeadAdvanced{
 			Directory: sampleID, Logged: sampleMark(), Safe: sampleMark(), At: sampleInstant,
 			Origin: &Origin{Logged: sampleMark(), At: sampleInstant, Age: 1500 * time.Millisecond},

@@ -114,9 +114,9 @@ func ErrorPolicies() []ErrorPolicy { return []ErrorPolicy{OnErrorReport, OnError
 // JobsKept is how long a job stays listed after it has ended.
 const JobsKept = 7 * 24 * time.Hour
 
-// The job events below and the events of history.go are intents of operations, like those of operation.go, and need
-// [RevisionJobs]. Their entries carry no versions: each names the job or the restore point that it continues. A job or
-// restore point is identified by the position of the entry that created it.
+// The job events below and the events of history.go are intents of operations, like those of operation.go. Their
+// entries carry no versions: each names the job or the restore point that it continues. A job or restore point is
+// identified by the position of the entry that created it.
 
 // JobCreated records that a job has begun. It has changed nothing yet. A restore sets one restore point here, and
 // another one when it is concluded.

@@ -45,15 +45,6 @@ type BackupSettings struct {
 	ContinuousKeepSeconds uint32 `json:"continuous_keep_seconds,omitempty"`
 }
 
-// Revision returns the revision of the journal's format that a copy must support in order to store these settings.
-// Continuous backups were added in a later revision than schedules.
-func (s ScheduleSettings) Revision() Revision {
-	if s.Backup.ContinuousSeconds != 0 {
-		return RevisionContinuous
-	}
-	return RevisionSchedules
-}
-
 // SameTimes reports whether two schedules are due at the same times.
 func (s ScheduleSettings) SameTimes(other ScheduleSettings) bool {
 	return s.EverySeconds == other.EverySeconds && s.Cron == other.Cron && s.TimeZone == other.TimeZone

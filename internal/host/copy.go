@@ -228,9 +228,9 @@ func (c *Copy) SendHead(amend AmendHead) { c.sendHead(c.Applier.Marks(), true, a
 func (c *Copy) sendHead(marks applier.Marks, moved bool, amend AmendHead) (again time.Duration) {
 	again, err := c.Heads.publish(c.Applier.LastSequence(), moved, func() *events.HeadAdvanced {
 		now := time.Now()
-		head := &events.HeadAdvanced{Directory: c.Dir.ID, Logged: marks.Logged, Safe: marks.Safe, At: events.InstantOf(now)}
-		// This is the newest revision of the entry format that this copy and all its followers can read.
-		head.Reads = c.Dir.Service.Followers.Oldest(c.Dir.ID, "").Reads
+		head := &events.HeadAdvanced{
+			Directory: c.Dir.ID, Logged: marks.Logged, Safe: marks.Safe, At: events.InstantOf(now), Reads: events.RevisionNewest,
+		}
 		amend(head, now)
 		return head
 	})
@@ -435,8 +435,7 @@ func carriesData(e events.Entry) bool {
 }
 
 // Heads publishes to a directory's followers how far its journal reaches. Changes go to the feeds and to the
-// directory's head subject. A follower of release 0.1.0 has no feed, so while there is one, the head is also sent to
-// the subject once a second without a change.
+// directory's head subject.
 type Heads struct {
 	service *Service
 	id      events.DirectoryID
@@ -457,21 +456,19 @@ func openHeads(d *Directory, log *bus.Log) *Heads {
 func (h *Heads) Journal() *feed.Journal { return h.journal }
 
 const (
-	// headInterval is how often a follower without a feed is sent a head. headIdleInterval is how often a head is checked
-	// for other changes.
+	// headInterval is how soon a head that relays the primary's is checked again after a change. headIdleInterval is how
+	// often any other head is checked.
 	headInterval     = time.Second
 	headIdleInterval = 2 * time.Second
 )
 
 // publish sends a head, which tells followers how far the journal reaches, if one is due. A changed head goes to the
-// feeds and to the directory's head subject. While a follower of release 0.1.0 exists, an unchanged head is repeated on
-// the subject, because such a follower has no feed.
+// feeds and to the directory's head subject.
 //
 // last is the sequence of the journal's last message, and moved is true if the journal has advanced since the previous
 // call. build builds the head, and is not called for an idle journal without followers. publish returns the delay
 // before the next call, or zero to wait for [Directory.Wakeup].
 func (h *Heads) publish(last uint64, moved bool, build func() *events.HeadAdvanced) (again time.Duration, err error) {
-	legacy := h.hasLegacyFollower()
 	// The head is kept current even for a follower without an open feed. Otherwise, its next feed could start with a
 	// stale head.
 	if !moved && !h.journal.Followed() && len(h.service.Followers.Others(h.id)) == 0 {
@@ -487,18 +484,18 @@ func (h *Heads) publish(last uint64, moved bool, build func() *events.HeadAdvanc
 	}
 	h.mu.Unlock()
 
-	switch {
-	case changed:
-		h.journal.Head(head, last)
-	// Origin is the primary's head, which a replica relays. Pressed asks the followers to checkpoint.
-	case !legacy && head.Origin == nil && !head.Pressed: // only Origin and Pressed can change with time alone
-		return 0, nil
-	case !legacy:
+	if !changed {
+		// Origin is the primary's head, which a replica relays. Pressed asks the followers to checkpoint. Only these two can
+		// change with time alone.
+		if head.Origin == nil && !head.Pressed {
+			return 0, nil
+		}
 		return headIdleInterval, nil
 	}
 
+	h.journal.Head(head, last)
 	again = headInterval
-	if !legacy && head.Origin == nil {
+	if head.Origin == nil {
 		again = headIdleInterval
 	}
 	return again, h.service.Bus.Send(head)
@@ -533,7 +530,7 @@ func headChanged(last, head *events.HeadAdvanced) bool {
 	if last == nil {
 		return true
 	}
-	if last.Pressed != head.Pressed || last.Reads != head.Reads || (last.Confirmed == 0) != (head.Confirmed == 0) {
+	if last.Pressed != head.Pressed || (last.Confirmed == 0) != (head.Confirmed == 0) {
 		return true
 	}
 	if !slices.Equal(last.Disconnected, head.Disconnected) || !reflect.DeepEqual(last.Successor, head.Successor) {

@@ -14,7 +14,6 @@
 //	followers     package followers            their positions, which limit trimming
 //	              package source               lets them register, copy and verify
 //	              Heads                        tells them how far the journal reaches
-//	              Directory.RequireRevision    which kinds of entries all of them can read
 //	              JournalHolds                 delay trimming for a feature, while that costs writers nothing
 //	lineage       RemoteCopy, SplitBrain       a peer's history, and where it diverged from this one
 //	damage        Copy.Repairs, DamageWatch    repair bad blocks from other copies (package repair); report quarantines

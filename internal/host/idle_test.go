@@ -66,7 +66,7 @@ func maintainCounted(t *testing.T, f func(t *testing.T, d *Directory, n *looksCo
 func TestHeadIsRebuiltForFollowerWithoutFeed(t *testing.T) {
 	maintainCounted(t, func(t *testing.T, d *Directory, n *looksCounted) {
 		before := n.made.Load()
-		d.Service.Followers.Positions.Record(1, events.PositionCommitted{Client: "west.n", Site: "west", State: events.ClientConnected, Reads: events.RevisionNewest})
+		d.Service.Followers.Positions.Record(1, events.PositionCommitted{Client: "west.n", Site: "west", State: events.ClientConnected})
 		if n.after(time.Minute); n.made.Load() == before {
 			t.Error("no head was made")
 		}
@@ -74,7 +74,6 @@ func TestHeadIsRebuiltForFollowerWithoutFeed(t *testing.T) {
 }
 
 // Once time alone can change nothing, a copy is checked only once after a wake-up, and once more after a changed head.
-// Only a follower of release 0.1.0 is sent heads.
 func TestIdleCopyIsLeftAlone(t *testing.T) {
 	maintainCounted(t, func(t *testing.T, d *Directory, n *looksCounted) {
 		if poller := n.after(time.Minute); poller[1] == 0 || poller[2] == 0 {
@@ -84,16 +83,10 @@ func TestIdleCopyIsLeftAlone(t *testing.T) {
 		if poller := n.after(time.Hour); poller != [3]int64{} {
 			t.Errorf("in an idle hour: %v looks", poller)
 		}
-		follower := events.PositionCommitted{Client: "west.n", Site: "west", Role: events.Slave, State: events.ClientConnected, Reads: events.RevisionNewest}
+		follower := events.PositionCommitted{Client: "west.n", Site: "west", Role: events.Slave, State: events.ClientConnected}
 		d.Service.Followers.Positions.Record(1, follower)
 		if poller := n.after(time.Hour); poller != [3]int64{2, 1, 1} {
 			t.Errorf("in the hour after a follower has come: %v looks", poller)
-		}
-		follower.Reads = 0
-		d.Service.Followers.Positions.Record(2, follower)
-		n.after(time.Minute)
-		if poller := n.after(time.Minute); poller != [3]int64{60, 0, 0} {
-			t.Errorf("in a minute with a follower of the first release: %v looks", poller)
 		}
 	})
 }

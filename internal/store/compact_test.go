@@ -514,10 +514,17 @@ func TestAbortedFlattenGivesBackAllButWhatAGuestWrote(t *testing.T) {
 	}
 }
 
+// abandonPull makes compaction free the data that were pulled into a clone, as an aborted job does.
+func abandonPull(c *Compactor, image events.ImageID) {
+	c.core.applying.Lock()
+	defer c.core.applying.Unlock()
+	c.jobs.addSurplus(surplus{Image: image})
+}
+
 func TestFlattenAfterAGiveBackCopiesEverythingAgain(t *testing.T) {
 	o := largeClone(t, create1(t, vfs.OS(), sitetest.MemoryFolder(t)))
 	o.pull(4)
-	o.r.Compactor().AbandonPull(2)
+	abandonPull(o.r.Compactor(), 2)
 	compactAll(t, o.r)
 	o.wantBlocks("given back", parentBlocks)
 	o.pull(8)

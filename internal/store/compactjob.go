@@ -250,14 +250,6 @@ type surplusSweep struct {
 	freed uint64 // bytes since the sweep's last checkpoint
 }
 
-// AbandonPull makes compaction free the data that [Compactor.Pull] has copied into a clone. An aborted job does this
-// automatically.
-func (c *Compactor) AbandonPull(image events.ImageID) {
-	c.core.applying.Lock()
-	defer c.core.applying.Unlock()
-	c.jobs.addSurplus(surplus{Image: image})
-}
-
 // FreeSurplus takes one bounded step of freeing the surplus: the data that cancelled and failed jobs have copied into a
 // layer from the layers below it. It reports whether more can be done at once. It changes no content and no version. It
 // pauses while a first sync needs the layers unchanged, and resumes later because [Compactor.Compact] always calls it

@@ -80,22 +80,39 @@ func (ops *operations) intentOf(e events.Event) events.Event {
 	return e
 }
 
-// execute applies the intent of a finished operation. The revision of the journal format that introduced the intent
-// tells which part of the store applies it: the jobs (which include restore points), the schedules, or the catalogue of
-// images. before holds the versions that the entry expects.
+// execute applies the intent of a finished operation. before holds the versions that the entry expects.
 func (ops *operations) execute(intent events.Event, at stamp, before []events.Position) error {
 	if e, ok := intent.(events.SnapshotsFrozen); ok {
 		ops.catalogue.markFrozen(e)
 		return nil
 	}
-	switch events.RevisionOf(intent) {
-	case events.RevisionJobs:
+	switch {
+	case isOfJobs(intent):
 		return ops.jobs.apply(intent, at)
-	case events.RevisionSchedules:
+	case isOfSchedules(intent):
 		return ops.catalogue.applySchedule(intent, at, before)
 	default:
 		return ops.catalogue.applyIntent(intent, at, before)
 	}
+}
+
+// isOfJobs reports whether an intent concerns a job or restore points.
+func isOfJobs(intent events.Event) bool {
+	switch intent.(type) {
+	case events.JobCreated, events.JobChanged, events.JobBecameReady, events.JobDecided, events.JobConcluded,
+		events.HistoryConfigured, events.RestorePointSet, events.RestorePointsDropped, events.ImageRestored:
+		return true
+	}
+	return false
+}
+
+// isOfSchedules reports whether an intent changes the table of schedules.
+func isOfSchedules(intent events.Event) bool {
+	switch intent.(type) {
+	case events.ScheduleSet, events.ScheduleRemoved, events.ScheduleRan:
+		return true
+	}
+	return false
 }
 
 // gatherRecords adds to a checkpoint the operations that have started or finished since the last one.

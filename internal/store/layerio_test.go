@@ -285,7 +285,7 @@ func TestSurplusThatIsTheOnlyGoodCopyStays(t *testing.T) {
 	s := &specimen{owner: largeClone(t, create1(t, vfs.OS(), sitetest.MemoryFolder(t)))}
 	s.pull(1)
 	s.overwrite(checksumPath(s.r.dir, 1), checksumSize, []byte{1, 2, 3, 4})
-	s.r.Compactor().AbandonPull(2)
+	abandonPull(s.r.Compactor(), 2)
 	compactAll(t, s.r)
 	if s.wantStates(2, "gggggggg"); s.image(2).active.used != 1 {
 		t.Errorf("the clone has %d blocks of its own", s.image(2).active.used)

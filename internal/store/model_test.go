@@ -92,7 +92,7 @@ func (m *model) before(e events.Event) []events.Position {
 		}
 		return out
 	}
-	if events.RevisionOf(e) == events.RevisionJobs {
+	if isOfJobs(e) {
 		return nil
 	}
 	switch e := e.(type) {

@@ -332,7 +332,7 @@ func workLikeJobs(t *testing.T, r *Store, rng *rand.Rand) (err error) {
 	_, _, _ = c.ToMerge(img.id), c.ToPull(img.id), r.RestorePoints().Bytes()
 	roll := rng.IntN(3)
 	if rng.IntN(4) == 0 {
-		c.AbandonPull(img.id)
+		abandonPull(c, img.id)
 	}
 	for steps := 1 + rng.IntN(3); steps > 0 && err == nil; steps-- {
 		switch {

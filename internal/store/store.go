@@ -458,14 +458,14 @@ func (st *Store) Check(intent events.Event) (before []events.Position, err error
 	if _, ok := intent.(events.SnapshotsFrozen); ok { // it expects no versions, and ignores removed snapshots
 		return nil, nil
 	}
-	if events.RevisionOf(intent) == events.RevisionJobs {
+	if isOfJobs(intent) {
 		if e, ok := intent.(events.ImageRestored); ok { // another owner may have started it
 			_, err = st.restorePoints.layerOf(e)
 		}
 		return nil, cmp.Or(st.jobs.check(intent), err)
 	}
 
-	if events.RevisionOf(intent) == events.RevisionSchedules {
+	if isOfSchedules(intent) {
 		ran, takesSnapshots := intent.(events.ScheduleRan)
 		if err := st.catalogue.checkSchedule(intent); err != nil || !takesSnapshots {
 			return nil, err

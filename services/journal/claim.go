@@ -102,8 +102,7 @@ func (od *openDirectory) checkClaim(reason events.TagReason) error {
 // copy a resync, so a failure does not stop the promotion.
 func (od *openDirectory) retainForFormerPrimary(ctx context.Context) {
 	d := od.res
-	err := d.followers.RetainForFormerPrimary(ctx, d.deps.Bus, d.dir.ID, d.dir.Name.Pool,
-		od.Store.Tag(), od.Applier.Marks().Logged, host.AppliedRevision(od.Store))
+	err := d.followers.RetainForFormerPrimary(ctx, d.deps.Bus, d.dir.ID, d.dir.Name.Pool, od.Store.Tag(), od.Applier.Marks().Logged)
 	if err != nil && ctx.Err() == nil {
 		d.dir.Log.Warn("the journal does not wait for the former primary, which may need a resync when it is back", "error", err)
 	}

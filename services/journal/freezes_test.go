@@ -140,13 +140,11 @@ func TestFreezeThatFailsLeavesNoSnapshot(t *testing.T) {
 	r.lists("a@s* b@s* c@s*")
 }
 
-func TestNoFreezeWithASoftMasterOrAnOlderCopy(t *testing.T) {
+func TestNoFreezeWithASoftMaster(t *testing.T) {
 	r := newFreezeRig(t)
 	r.guest("a")
 	r.s.overrides.evolveCluster(r.d.dir.ID, &events.ClusterConfigured{Masters: 1, SoftMaster: "n3"})
 	r.refused(fault.Busy, "the soft master at n3", api.SnapCreate, frozenSnapshot("", "s"))
-	register(t, r.s, r.d, "west.old", r.d.opened.Applier.Marks().Logged)
-	r.refused(fault.Busy, "the copy west.old", api.SnapCreate, frozenSnapshot("", "s"))
 	r.lists("")
 }
 

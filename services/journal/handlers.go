@@ -102,7 +102,7 @@ func (od *openDirectory) imageHandlers(c host.Catalog) []rpc.Handler {
 				repaired, err := od.repairImage(ctx, r, progress)
 				return repaired, od.res.wrapWithDirectory(err)
 			}),
-		onLong(od, api.ImageFlatten, od.flatten, func(r api.ImageRequest) (api.Image, error) { return c.Image(r.Image) }),
+		onLong(od, api.ImageFlatten, od.jobs.Flatten, func(r api.ImageRequest) (api.Image, error) { return c.Image(r.Image) }),
 		onLong(od, api.ImageFeature, od.images.ChangeFeature, func(r api.ImageFeatureRequest) (api.Image, error) { return c.Image(r.Image) }),
 	}
 }
@@ -217,15 +217,6 @@ func (od *openDirectory) sourceHandlers(reason events.TagReason) []rpc.Handler {
 		od.Reports(od.history.StartsChanged).Handlers(),
 		[]rpc.Handler{confirm, explain},
 	)
-}
-
-// flatten copies into a clone the data that it still reads from its parent, and then detaches it. It runs as a job,
-// unless a known copy is too old to read the entries of jobs.
-func (od *openDirectory) flatten(ctx context.Context, r api.ImageRequest, progress func(rpc.Progress)) error {
-	if od.Dir.RequireRevision(events.RevisionJobs, "jobs") == nil {
-		return od.jobs.Flatten(ctx, r, progress)
-	}
-	return od.images.FlattenWithoutJob(ctx, r, progress)
 }
 
 // importEvents answers [api.JournalImport].

@@ -104,9 +104,6 @@ func (o *historyOperations) runRecalling(
 // set configures the retention of the history. If that switches the history on, the present moment can already be
 // restored when set returns.
 func (o *historyOperations) set(ctx context.Context, r api.PastSetRequest) (api.RetainedHistory, error) {
-	if err := o.dir.RequireRevision(events.RevisionJobs, "histories"); err != nil {
-		return api.RetainedHistory{}, err
-	}
 	_, err := o.run(ctx, func() (events.Event, error) {
 		keep, _, _ := o.store.RestorePoints().Points()
 		return updatedRetention(keep, r)
@@ -148,9 +145,6 @@ func updatedRetention(keep events.HistoryConfigured, r api.PastSetRequest) (even
 // mark gives the current point in time a name.
 func (o *historyOperations) mark(ctx context.Context, r api.MarkRequest) (api.NamedPoint, error) {
 	if err := ops.CheckName(r.Name); err != nil {
-		return api.NamedPoint{}, err
-	}
-	if err := o.dir.RequireRevision(events.RevisionJobs, "marks"); err != nil {
 		return api.NamedPoint{}, err
 	}
 	out, err := o.runRecalling(ctx, ops.EveryImage, func() (events.Event, error) {

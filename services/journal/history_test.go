@@ -1,8 +1,6 @@
 package journal
 
 import (
-	"context"
-	"strings"
 	"testing"
 	"time"
 
@@ -10,9 +8,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/tier"
-	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
@@ -68,64 +64,22 @@ func TestRemovedImageLeavesTheHistoryOfAnIdleDirectory(t *testing.T) {
 	})
 }
 
-func TestOlderCopyRefusesWhatItCannotRead(t *testing.T) {
+// POSITIONS retains the record that a follower had under an earlier release until that follower reports again.
+func TestStoredRevisionOfAFollowerRefusesNothing(t *testing.T) {
 	r := newJobRig(t)
 	r.family()
-	r.clone("parent", "origin", "other")
-	want := r.all()
-	register(t, r.s, r.d, "west.old", r.d.opened.Applier.Marks().Logged)
-	for request, body := range map[api.Declaration]any{
-		api.ImageCommit: api.CommitRequest{Image: "clone", Active: true},
-		api.ImagePull:   api.PullRequest{Image: "clone"},
-		api.PastRestore: api.RestoreRequest{},
-		api.PastSet:     api.PastSetRequest{Keep: ptr(time.Hour)},
-		api.MarkSet:     api.MarkRequest{Name: "m"},
-	} {
-		r.refused(fault.Busy, "the copy west.old", request, body)
-	}
-	wantNil(t, r.d.opened.flatten(t.Context(), api.ImageRequest{Image: "other"}, func(rpc.Progress) {}))
-	if r.shows(want); infoOf(t, r.at, r.d, "other").Parent != "" {
-		t.Error("it was not flattened")
-	}
-	for _, e := range journalOf(t, r.at, r.d) {
-		if started, ok := e.Event.(events.OperationStarted); ok && events.RevisionOf(started.Intent) == events.RevisionJobs {
-			t.Errorf("logged: %+v", e)
-		}
-	}
-}
-
-// anyPeer admits every site.
-type anyPeer struct{ source.Followers }
-
-func (anyPeer) Admit(string, string) error { return nil }
-
-func TestOlderFollowerIsRefusedWhileNewEntriesAreToCome(t *testing.T) {
-	r := newJobRig(t)
-	r.family()
-	server := source.New(r.d.opened.Copy, func() bool { return true })
-	server.ID, server.Followers = "ffffffffffffffff", anyPeer{server.Followers}
-	stop, err := r.d.dir.Serve(t.Context(), server.Handlers()...)
+	stored := follower(r.d, "west.old", r.s.deps.Node.Site.UUID, r.d.opened.Applier.Marks().Logged)
+	sequence, err := r.at.Bus.Publish(t.Context(), events.StreamPositions, &stored)
 	wantNil(t, err)
-	defer stop()
-	demand := func(when string, reads events.Revision, refused bool) {
-		t.Helper()
-		ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
-		defer cancel()
-		asking := api.SyncBeginRequest{Follower: "west.node", Site: "west", Tip: &api.Tip{History: "another"}} // so it is not made known
-		err := source.SyncBegin.Do(ctx, api.AsFollower(api.ToHost(r.at.Bus.Conn(), server.ID), reads), asking)
-		if (err != nil) != refused || refused && !strings.Contains(err.Error(), "update it") {
-			t.Errorf("%s, revision %d: %v", when, reads, err)
-		}
-	}
-	demand("at first", events.RevisionLocal, false)
-	job := r.ready(api.CommitRequest{})
-	demand("with a job", events.RevisionLocal, true)
-	demand("with a job", events.RevisionJobs, false)
-	r.ends(r.say(job, events.JobPivot), events.JobPivoted)
-	demand("after it", events.RevisionLocal, false)
+	r.s.followers.Positions.Record(sequence, stored)
 	r.keepHistory()
-	demand("with a history", events.RevisionLocal, true)
-	demand("with a history", events.RevisionJobs, false)
+	r.do(api.MarkSet, api.MarkRequest{Name: "m"})
+	r.do(api.ScheduleCreate, hourly(1))
+
+	register(t, r.s, r.d, stored.Client, r.d.opened.Applier.Marks().Logged)
+	if f, _ := r.s.followers.Positions.Last(r.d.dir.ID, stored.Client); f.Reads != events.RevisionNewest {
+		t.Errorf("release 0.6.0 would read the revision %d", f.Reads)
+	}
 }
 
 // TestHistoryMakesNoSplitBrain: a primary that may have been replaced logs no restore point of its own accord.

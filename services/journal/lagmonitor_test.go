@@ -543,7 +543,7 @@ func TestFormerPrimaryIsAwaited(t *testing.T) {
 	mark := d.opened.Applier.Marks().Logged
 	for _, site := range []string{"west-uuid", "north-uuid", "unknown", at.Node.Site.UUID} {
 		last := &events.TagClaimed{Site: site, Node: "n1"}
-		wantNil(t, s.followers.RetainForFormerPrimary(t.Context(), at.Bus, d.dir.ID, d.dir.Name.Pool, last, mark, 0))
+		wantNil(t, s.followers.RetainForFormerPrimary(t.Context(), at.Bus, d.dir.ID, d.dir.Name.Pool, last, mark))
 	}
 	want := func(names ...string) {
 		t.Helper()
@@ -572,7 +572,7 @@ func TestFormerPrimaryReturnsBeyondTheLimits(t *testing.T) {
 	wantNil(t, s.followers.Peers.Evolve(0, &events.PeerAdded{Pool: d.dir.Name.Pool, Peer: "west-uuid", Site: "west"}))
 	mark := d.opened.Applier.Marks().Logged
 	last := &events.TagClaimed{Site: "west-uuid", Node: "n1"}
-	wantNil(t, s.followers.RetainForFormerPrimary(t.Context(), at.Bus, d.dir.ID, d.dir.Name.Pool, last, mark, 0))
+	wantNil(t, s.followers.RetainForFormerPrimary(t.Context(), at.Bus, d.dir.ID, d.dir.Name.Pool, last, mark))
 	for _, f := range s.followers.Others(d.dir.ID) {
 		wantNil(t, newLagMonitor(d.opened).act(t.Context(), f, lagDisconnect, "it was away"))
 	}

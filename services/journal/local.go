@@ -523,7 +523,7 @@ func (s *localImages) SetLocal(ctx context.Context, r api.ImageFeatureRequest, p
 func (s *localImages) move(ctx context.Context, image *store.Image, toLocal bool, progress func(rpc.Progress)) error {
 	endMove := s.beginMove(image.ID()) // before sessions are counted, so that a later one sees the move
 	defer endMove()
-	if err := cmp.Or(s.checkMovable(image), s.checkRevision(toLocal)); err != nil {
+	if err := s.checkMovable(image); err != nil {
 		return err
 	}
 	if err := s.align(ctx); err != nil {
@@ -549,8 +549,8 @@ func (s *localImages) move(ctx context.Context, image *store.Image, toLocal bool
 	}
 
 	intend := func() (events.Event, error) {
-		// Meanwhile an older copy may have joined, or the journal with the new content may have been given up.
-		return localChanged(image.ID(), toLocal), cmp.Or(s.checkRevision(toLocal), to.WriterErr())
+		// Meanwhile the journal with the new content may have been given up.
+		return localChanged(image.ID(), toLocal), to.WriterErr()
 	}
 	_, err = s.main.operations.Execute(ops.Operation{Isolation: ops.Shared, Intend: intend})
 	return err
@@ -570,14 +570,6 @@ func (s *localImages) checkMovable(image *store.Image) error {
 			image.Name(), n)
 	}
 	return nil
-}
-
-// checkRevision refuses to make an image local while a known copy is too old to apply that.
-func (s *localImages) checkRevision(toLocal bool) error {
-	if !toLocal {
-		return nil
-	}
-	return s.Dir.RequireRevision(events.RevisionLocal, "the feature "+events.FeatureLocal)
 }
 
 // discardMirroredData discards the data that local images still have in the main store, for example from the time

@@ -2,7 +2,6 @@ package journal
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"sync"
@@ -53,14 +52,6 @@ func prepare(t *testing.T, s *Service, at *sitetest.Site, d *directory, was []by
 	wantNil(t, dev.Close(t.Context()))
 }
 
-// prepare also makes an older copy known where only that makes the case one operation, and no job.
-func (c operationCase) prepare(t *testing.T, s *Service, at *sitetest.Site, d *directory, was []byte) {
-	t.Helper()
-	if prepare(t, s, at, d, was); c.request == api.ImageFlatten {
-		register(t, s, d, "west.old", d.opened.Applier.Marks().Logged)
-	}
-}
-
 // Each operation leaves exactly a start and a finish, is shown at once and after a
 // restart, and another one works then. The same holds for one whose finish was lost with
 // its owner: the next one finishes it.
@@ -74,7 +65,7 @@ func TestOperations(t *testing.T) {
 			at := sitetest.Start(t, "east")
 			s, stop := start(t, at)
 			d := acquire(t, s)
-			c.prepare(t, s, at, d, was)
+			prepare(t, s, at, d, was)
 			before := len(journalOf(t, at, d))
 			must(t, at, d, api.Retyped[any, any](c.request), c.body)
 			all := journalOf(t, at, d)
@@ -102,7 +93,7 @@ func unfinished(t *testing.T, c operationCase, was []byte, demote bool) {
 	at := sitetest.Start(t, "east")
 	s, stop := start(t, at)
 	d := acquire(t, s)
-	c.prepare(t, s, at, d, was)
+	prepare(t, s, at, d, was)
 	od := d.opened
 	var intent events.Event
 	od.operations.SetAllow(func(e events.Event) error {
@@ -288,29 +279,13 @@ func TestRefusedOperationStaysRefused(t *testing.T) {
 	}
 }
 
-// An operation whose work is interrupted because the directory closes has not failed: the next opening finishes it.
+// An operation that has only started when the directory closes has not failed: the next opening finishes it.
 func TestInterruptedOperationIsLeftToTheNextOpening(t *testing.T) {
 	t.Parallel()
 	at, _, d, stop := owning(t, 8<<20)
-	begun := make(chan struct{})
-	ended := make(chan error, 1)
-	go func() {
-		_, err := d.opened.operations.Run(context.Background(), ops.Operation{
-			Isolation: ops.Shared,
-			Intend:    func() (events.Event, error) { return events.MetadataSet{Image: 1, Key: "k", Value: "v"}, nil },
-			Work: func(ctx context.Context) error {
-				close(begun)
-				<-ctx.Done()
-				return ctx.Err()
-			},
-		})
-		ended <- err
-	}()
-	<-begun
+	_, err := d.opened.writer.LogSafe(events.Entry{Event: events.OperationStarted{Intent: events.MetadataSet{Image: 1, Key: "k", Value: "v"}}})
+	wantNil(t, err)
 	stop()
-	if err := <-ended; err == nil {
-		t.Error("it was done")
-	}
 	for _, e := range journalOf(t, at, d) {
 		if f, ok := e.Event.(events.OperationFinished); ok && f.Failure != "" {
 			t.Errorf("the end of the life became a failure: %+v", f)
@@ -406,11 +381,6 @@ func operationCases(was []byte) []operationCase {
 			check("the size is 5 MiB", func(e env) bool { return infoOf(e.t, e.at, e.d, "disk0").Size == 5<<20 }),
 			api.ImageResize,
 			api.ImageResizeRequest{Image: "disk0", Size: 9 << 20},
-		}, {
-			"flatten", api.ImageFlatten,
-			api.ImageRequest{Image: "clone"},
-			check("the clone has no parent", func(e env) bool { return infoOf(e.t, e.at, e.d, "clone").Parent == "" }),
-			api.SnapUnprotect, snapRequest("disk0", "safe"),
 		}, {
 			"features", api.ImageFeature,
 			api.ImageFeatureRequest{Image: "disk0", Feature: events.FeatureReadOnly, Enabled: true},

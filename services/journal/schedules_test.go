@@ -11,8 +11,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/feature/backup"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/host"
-	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
@@ -326,51 +324,5 @@ func TestDivergedReplicaIsNoOtherPrimary(t *testing.T) {
 	p.splits["promoted"] = &api.Split{Peer: "west", Theirs: api.SplitSide{Primary: true}}
 	if !p.hasPrimary() {
 		t.Error("the other primary is not found")
-	}
-}
-
-// An older site may follow, and be promoted, once the last schedule is removed.
-func TestOnlyAScheduleProvesTheRevisionOfAFormerPrimary(t *testing.T) {
-	r := newScheduleRig(t)
-	r.do(api.ScheduleCreate, hourly(1))
-	r.roundsAt("2026-05-01 11:00")
-	if got := host.AppliedRevision(r.d.opened.Store); got != events.RevisionSchedules {
-		t.Errorf("with a schedule: revision %d", got)
-	}
-	r.do(api.ScheduleRemove, api.ScheduleRequest{Name: "h"})
-	r.has("a", "h-20260501T110000Z")
-	if got := host.AppliedRevision(r.d.opened.Store); got != 0 {
-		t.Errorf("with only its snapshot: revision %d", got)
-	}
-}
-
-func TestOlderCopyGetsNoEntryOfASchedule(t *testing.T) {
-	r := newScheduleRig(t)
-	register(t, r.s, r.d, "west.old", r.d.opened.Applier.Marks().Logged)
-	r.refused(fault.Busy, "the copy west.old", api.ScheduleCreate, hourly(1))
-	r.publish(&events.TreeScheduleSet{Pool: "vms", Path: "/", Name: "h", Settings: hourly(1).Settings})
-	r.roundsAt("2026-05-01 11:00")
-	r.overdue("the copy west.old")
-	for _, e := range journalOf(t, r.at, r.d) {
-		if started, ok := e.Event.(events.OperationStarted); ok && events.RevisionOf(started.Intent) > 0 {
-			t.Errorf("logged: %+v", e)
-		}
-	}
-	r.do(api.JournalDisconnect, api.JournalFollowerRequest{Follower: "west.old"})
-	sitetest.Eventually(t, "the tree's schedule arrives", func() bool {
-		r.roundsAt("2026-05-01 11:00")
-		return len(r.d.opened.Store.Schedules().Schedules) == 1
-	})
-	r.overdue("")
-
-	server := source.New(r.d.opened.Copy, func() bool { return true })
-	server.ID, server.Followers = "ffffffffffffffff", anyPeer{server.Followers}
-	stop, err := r.d.dir.Serve(t.Context(), server.Handlers()...)
-	wantNil(t, err)
-	defer stop()
-	begin := api.SyncBeginRequest{Follower: "west.node", Site: "west", Tip: &api.Tip{History: "another"}}
-	err = source.SyncBegin.Do(t.Context(), api.AsFollower(api.ToHost(r.at.Bus.Conn(), server.ID), events.RevisionShared), begin)
-	if err == nil || !strings.Contains(err.Error(), "has a schedule") {
-		t.Errorf("a follower of release 0.2.0: %v", err)
 	}
 }

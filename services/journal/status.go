@@ -433,8 +433,7 @@ func (r *roster) stats(follower string, now time.Time) (v replicaStats, known bo
 	return v, known
 }
 
-// recordContact records a request from a follower. Replicas of release 0.1.0 use no feed, so this is their only
-// contact.
+// recordContact records a request from a follower. Until the follower opens a feed, that is its only contact.
 func (r *roster) recordContact(follower string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -95,10 +95,17 @@ func (o *Owner) standbys() (nodes []string, _ error) {
 		return nil, errJournal("it has too few copies")
 	case o.cfg.Synchronous():
 		return nil, errJournal("it is mirrored synchronously")
-	case host.UsesJobEntries(o.cfg.Copy.Store):
+	case hasHistoryOrJob(o.cfg.Copy.Store):
 		return nil, errJournal("it keeps a history or has a job")
 	}
-	return nodes, dir.RequireRevision(events.RevisionParcels, "parcels")
+	return nodes, nil
+}
+
+// hasHistoryOrJob reports whether the store has an open job, a restore point or a history limit.
+func hasHistoryOrJob(st *store.Store) bool {
+	keep, points, _ := st.RestorePoints().Points()
+	_, working := st.Jobs().Find(store.Job.Open)
+	return working || len(points) > 0 || keep.Keep > 0
 }
 
 // begin answers [api.ParcelBegin]. It checks that the image may be filled by a parcel, and returns a new parcel's

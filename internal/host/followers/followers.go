@@ -156,7 +156,7 @@ func (t *Tracker) Register(ctx context.Context, b *bus.Bus, f events.PositionCom
 	release := t.Positions.Pin(f.Directory, f.Client, f.Mark.Position)
 	defer release()
 
-	f.Reads = t.registeredRevision(f)
+	f.Reads = events.RevisionNewest
 	f.Role = events.Slave
 	f.Registered = true
 	if known, err := t.find(f.Directory, f.Client); err == nil {
@@ -305,12 +305,12 @@ func (t *Tracker) publish(ctx context.Context, b *bus.Bus, f events.PositionComm
 
 // RetainForFormerPrimary registers the former primary as a follower at mark, so that it can follow from there when it
 // returns. It is called when a directory is promoted here, and does not wait for that site. last is the former
-// primary's claim. reads is a revision of the entry format that the former primary is known to support.
+// primary's claim.
 //
 // As for any follower, entries are retained only up to the journal's limits. Nothing is registered unless the former
 // primary's site is a peer that may follow.
 func (t *Tracker) RetainForFormerPrimary(ctx context.Context, b *bus.Bus, id events.DirectoryID, pool string,
-	last *events.TagClaimed, mark events.Mark, reads events.Revision,
+	last *events.TagClaimed, mark events.Mark,
 ) error {
 	if last == nil || last.Site == t.node.Site.UUID {
 		return nil
@@ -321,7 +321,7 @@ func (t *Tracker) RetainForFormerPrimary(ctx context.Context, b *bus.Bus, id eve
 	}
 	return t.publish(ctx, b, events.PositionCommitted{
 		Directory: id, Client: Name(peer.Site, last.Node), Site: last.Site, Mark: mark, Role: formerPrimaryRole, Registered: true,
-		Reads: max(reads, t.heardRevision(id, peer.Site)),
+		Reads: events.RevisionNewest,
 	}, events.ClientConnected)
 }
 
@@ -443,7 +443,7 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 	f.Incarnation = ""
 	f.Epoch = 0
 	f.Idle = 0
-	f.Reads = rpc.Reads(ctx)
+	f.Reads = events.RevisionNewest
 	f.Copying = rpc.Copying(ctx)
 	f.LagAllowed = rpc.LagAllowed(ctx)
 	f.Quarantined = rpc.Quarantined(ctx)

@@ -19,7 +19,6 @@ type Positions struct {
 	mu        sync.Mutex
 	known     chan struct{} // closed when the stream was read to its end once
 	followers map[events.DirectoryID]map[string]*follower
-	heard     map[events.DirectoryID]events.HeadHeard
 	signals   map[events.DirectoryID]*wait.Signal
 }
 
@@ -46,7 +45,7 @@ const Everything = ^events.Position(0)
 func NewPositions() *Positions {
 	return &Positions{
 		known: make(chan struct{}), followers: map[events.DirectoryID]map[string]*follower{},
-		heard: map[events.DirectoryID]events.HeadHeard{}, signals: map[events.DirectoryID]*wait.Signal{},
+		signals: map[events.DirectoryID]*wait.Signal{},
 	}
 }
 
@@ -79,22 +78,11 @@ func (p *Positions) Follow(ctx context.Context, b *bus.Bus) error {
 		switch f := f.(type) {
 		case *events.PositionCommitted:
 			p.Record(seq, *f)
-		case *events.HeadHeard:
-			p.mu.Lock()
-			defer p.mu.Unlock()
-			p.heard[f.Directory] = *f
 		case *events.PositionsSwept:
 			p.forget(f.Directories)
 		}
 		return nil
 	})
-}
-
-// Heard returns the last head that any node of this site has saved as a directory's replica, or the zero value.
-func (p *Positions) Heard(id events.DirectoryID) events.HeadHeard {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.heard[id]
 }
 
 // forget drops all that is known of removed directories.
@@ -103,7 +91,6 @@ func (p *Positions) forget(ids []events.DirectoryID) {
 	defer p.mu.Unlock()
 	for _, id := range ids {
 		delete(p.followers, id)
-		delete(p.heard, id)
 		delete(p.signals, id)
 	}
 }

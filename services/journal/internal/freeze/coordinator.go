@@ -65,7 +65,7 @@ func (c *Coordinator) Begin(ctx context.Context, r api.SnapRequest) (_ *Freeze, 
 	}()
 
 	// Check and wait before freezing, so that guests are not frozen in vain, nor while the snapshot waits for space.
-	if err := cmp.Or(ops.CheckName(r.Snapshot), c.checkRevision()); err != nil {
+	if err := ops.CheckName(r.Snapshot); err != nil {
 		return nil, err
 	}
 	if err := c.cfg.AwaitClients(ctx); err != nil {
@@ -127,10 +127,6 @@ func (c *Coordinator) withoutRecord(images []events.ImageID) []events.ImageID {
 	return slices.DeleteFunc(slices.Clone(images), func(id events.ImageID) bool { return found && id == record.ID() })
 }
 
-func (c *Coordinator) checkRevision() error {
-	return c.cfg.Copy.Dir.RequireRevision(events.RevisionSchedules, "frozen snapshots")
-}
-
 // Cancel thaws the hosts, if no snapshot was taken.
 func (f *Freeze) Cancel() {
 	_ = f.hosts.end() // nothing depends on whether it has held
@@ -152,7 +148,7 @@ func (f *Freeze) End(ctx context.Context, taken events.SnapshotsCreated) error {
 	for i := range taken.Images {
 		record.Snapshots = append(record.Snapshots, taken.First+events.SnapshotID(i))
 	}
-	intend := func() (events.Event, error) { return record, f.checkRevision() }
+	intend := func() (events.Event, error) { return record, nil }
 	if _, err := f.cfg.Ops.Run(ctx, ops.Operation{Isolation: ops.Ordered, Frees: true, Intend: intend}); err != nil {
 		return fmt.Errorf("record the freeze: %w", err)
 	}

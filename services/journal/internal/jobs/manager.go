@@ -122,9 +122,6 @@ func (m *Manager) progress(id events.Position) (done, left uint64, ok bool) {
 func (m *Manager) create(
 	ctx context.Context, isolation ops.Isolation, intend func() (store.Job, error), admit func() error,
 ) (api.Job, error) {
-	if err := m.dir.RequireRevision(events.RevisionJobs, "jobs"); err != nil {
-		return api.Job{}, err
-	}
 	out, err := m.cfg.Ops.Run(ctx, ops.Operation{
 		Isolation: isolation, OfJob: true,
 		Intend: func() (events.Event, error) {

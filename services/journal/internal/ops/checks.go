@@ -167,9 +167,8 @@ func (c *Checks) NotHeld(uses func(SessionKey) bool) error {
 		h.Client, h.Name, SubjectName(c.copy, h.Subject), evictCommand(c.copy, h))
 }
 
-// checkSharable checks a change of an image's feature shared, which allows several writers. It refuses to enable the
-// feature while a known copy runs a release that is too old for it. It refuses to disable the feature while a gateway
-// or a program has the image open for writing. Any other intent passes.
+// checkSharable refuses to disable an image's feature shared, which allows several writers, while a gateway or a
+// program has the image open for writing. Any other intent passes.
 func (c *Checks) checkSharable(intent events.Event) error {
 	e, ok := intent.(events.FeatureChanged)
 	if !ok || e.Feature != events.FeatureShared {
@@ -178,7 +177,7 @@ func (c *Checks) checkSharable(intent events.Event) error {
 	if image, exists := c.store.Image(e.Image); exists && image.Shared() && !e.Enabled {
 		return c.NotHeld(func(k SessionKey) bool { return k.Writes(e.Image) })
 	}
-	return c.copy.Dir.RequireRevision(events.RevisionShared, "the feature "+events.FeatureShared)
+	return nil
 }
 
 // FindSubject looks up s, the image or snapshot that a client's hold or request refers to. It returns the image, and

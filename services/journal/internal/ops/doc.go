@@ -7,7 +7,6 @@
 //	Runner.Run           takes the operation lock; a bounded queue waits for it
 //	Checks, store.Check  validate the intent; the store returns the versions that it builds on
 //	OperationStarted     logged and safe
-//	Operation.Work       only a flatten has any; it runs without the lock, and store.Check validates again
 //	OperationFinished    logged and safe; applying it makes the intent take effect
 //	lifecycle event      queued, and not waited for
 //
@@ -34,7 +33,7 @@
 //   - The directory closes or crashes between start and finish: [Runner.Recover] finishes the operation, before
 //     requests are served and before a demotion. It takes effect if store.Check still allows it. Otherwise its finish
 //     records the error.
-//   - The work or the finish fails, as in a full log: a finish with that error is logged before any later entry, as
+//   - The finish fails, as in a full log: a finish with that error is logged before any later entry, as
 //     soon as there is space.
 //   - The image of a deleted volume cannot be removed after its last snapshot: it stays until a driver removes it.
 //   - The finish cannot be applied: the writer rejects all further changes.

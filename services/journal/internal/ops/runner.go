@@ -18,7 +18,7 @@ import (
 	"tidemark/services/journal/internal/writer"
 )
 
-// QueueMax bounds the operations of a directory that wait for the lock, hold it, or do their own work.
+// QueueMax bounds the operations of a directory that wait for the lock, hold it, or are in [Runner.WithoutLock].
 const QueueMax = 64
 
 // ErrQueueFull refuses an operation beyond [QueueMax]. A retry may succeed.
@@ -34,7 +34,7 @@ type Isolation uint8
 const (
 	// Shared lets changes continue, because the operation does not affect them.
 	Shared Isolation = iota + 1
-	// Ordered allows no entry between the start and the finish. It has no work, so both are placed at once.
+	// Ordered allows no entry between the start and the finish. Both are placed at once.
 	Ordered
 	// Exclusive waits until all earlier changes are applied, and blocks new ones until the operation is applied, because
 	// it changes the versions of data.
@@ -63,8 +63,6 @@ type Operation struct {
 	// Intend returns the intent: the event that describes the change. It is called under the lock, so it sees the effects
 	// of all earlier operations.
 	Intend func() (events.Event, error)
-	// Work, if not nil, runs between the start and the finish, without the lock. Only a Shared operation has any.
-	Work func(ctx context.Context) error
 	// OnEnd, if not nil, is called just before the operation releases the lock.
 	OnEnd func()
 }
@@ -76,7 +74,7 @@ type Outcome struct {
 	At       events.Instant  // time of its message
 }
 
-// Runner executes the operations of one journal. The operation lock serializes them, except for their Work.
+// Runner executes the operations of one journal. The operation lock serializes them.
 type Runner struct {
 	writer        *writer.Writer
 	copy          *host.Copy
@@ -123,7 +121,7 @@ func NewRunner(ctx context.Context, c *host.Copy, w *writer.Writer, hooks Hooks)
 // Context returns the context that operations run under. It ends when the directory stops serving.
 func (r *Runner) Context() context.Context { return r.ctx }
 
-// Queued returns the number of operations that wait for the lock, hold it, or do their own work.
+// Queued returns the number of operations that wait for the lock, hold it, or are in [Runner.WithoutLock].
 func (r *Runner) Queued() int { return len(r.queue) }
 
 func (r *Runner) inUse(snapshot events.Position) error {
@@ -346,21 +344,16 @@ func (r *Runner) Execute(op Operation) (Outcome, error) {
 	if op.Isolation == Ordered {
 		return r.executeAtOnce(start, intent, before)
 	}
-	return r.executeInSteps(start, intent, op.Work)
+	return r.executeInSteps(start, intent)
 }
 
-// executeInSteps journals the start, runs the operation's work if it has any, and journals the finish.
-func (r *Runner) executeInSteps(start events.Entry, intent events.Event, work func(context.Context) error) (out Outcome, err error) {
+// executeInSteps journals the start, and once that is safe, the finish.
+func (r *Runner) executeInSteps(start events.Entry, intent events.Event) (Outcome, error) {
 	started, err := r.writer.LogSafe(start)
 	if err != nil {
 		return Outcome{}, err
 	}
-	if work != nil {
-		err = r.WithoutLock(work)
-	}
-	if err == nil {
-		out, err = r.finish(started.Position, intent, start.Version)
-	}
+	out, err := r.finish(started.Position, intent, start.Version)
 	if err == nil {
 		err = r.AwaitApplied(out.Position)
 	}

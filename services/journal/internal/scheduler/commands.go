@@ -19,7 +19,7 @@ import (
 // Create serves [api.ScheduleCreate]: it creates or replaces a schedule. The schedule takes over the snapshots that
 // earlier schedules of the same name have taken, and at once removes those that it does not keep.
 func (s *Scheduler) Create(ctx context.Context, r api.ScheduleCreateRequest) (api.ScheduleResult, error) {
-	if err := cmp.Or(schedule.Check(r.Name, r.Settings), s.cfg.Backups.CheckPlan(r.Settings), s.checkContinuous(r.Settings)); err != nil {
+	if err := cmp.Or(schedule.Check(r.Name, r.Settings), s.cfg.Backups.CheckPlan(r.Settings)); err != nil {
 		return api.ScheduleResult{}, err
 	}
 	defer s.Wake()
@@ -86,7 +86,7 @@ func (s *Scheduler) Remove(ctx context.Context, r api.ScheduleRequest) error {
 		return events.ScheduleRemoved{Name: r.Name}, err
 	}
 	// Check the name first. It may belong to a schedule that the site keeps, and not this directory. The caller must learn
-	// that, even if s.command would fail because a copy runs a release without schedules.
+	// that, even if s.command would fail for another reason, such as a full journal.
 	if _, err := intend(); err != nil {
 		return err
 	}
@@ -113,7 +113,7 @@ func (s *Scheduler) command(ctx context.Context, dryRun bool, op ops.Operation) 
 		if err != nil {
 			return err
 		}
-		return cmp.Or(s.checkRevision(), s.check(intent))
+		return s.check(intent)
 	}
 	// An operation that has begun continues after its request is cancelled. The caller's Wake may then come too early, so
 	// wake the scheduler again once the operation is applied.

@@ -28,7 +28,7 @@ const (
 // errObsolete ends an operation whose reason has gone while it waited for the lock.
 var errObsolete = errors.New("the step is no longer needed")
 
-// log runs an operation of [events.RevisionSchedules], and waits until it is applied.
+// log runs an operation of a schedule, and waits until it is applied.
 func (s *Scheduler) log(ctx context.Context, op ops.Operation) error {
 	if err := s.logSafe(ctx, op); err != nil {
 		return err
@@ -39,24 +39,9 @@ func (s *Scheduler) log(ctx context.Context, op ops.Operation) error {
 // logSafe runs an operation like [Scheduler.log], but returns as soon as the operation is durable in the journal. The
 // store may not show its effect yet.
 func (s *Scheduler) logSafe(ctx context.Context, op ops.Operation) error {
-	if err := s.checkRevision(); err != nil {
-		return err
-	}
 	op.Isolation = ops.Ordered
 	_, err := s.cfg.Ops.Run(ctx, op)
 	return err
-}
-
-func (s *Scheduler) checkRevision() error {
-	return s.cfg.Copy.Dir.RequireRevision(events.RevisionSchedules, "schedules")
-}
-
-// checkContinuous fails if a copy would drop the settings of a continuous backup, which would then end at a take-over.
-func (s *Scheduler) checkContinuous(settings events.ScheduleSettings) error {
-	if settings.Revision() < events.RevisionContinuous {
-		return nil
-	}
-	return s.cfg.Copy.Dir.RequireRevision(events.RevisionContinuous, "continuous backups")
 }
 
 // setting returns the intent that gives the directory a schedule. If it replaces a schedule with the same times, it
@@ -100,7 +85,7 @@ func (s *Scheduler) followTree(ctx context.Context, name string) error {
 		outdated := has.Tree != "" && has != want // never the directory's own schedule
 		switch {
 		case wanted && (!found || outdated):
-			return s.setting(want), s.checkContinuous(want.Settings)
+			return s.setting(want), nil
 		case !wanted && found && has.Site == s.site(): // its tree at this site no longer has it
 			return events.ScheduleRemoved{Name: name}, nil
 		}

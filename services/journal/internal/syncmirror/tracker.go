@@ -474,8 +474,6 @@ func explainFollower(f events.PositionCommitted, inContact, confirms bool, unfit
 		return "has not ended its first sync or resync"
 	case confirms:
 		return "is lagging"
-	case f.Reads == 0:
-		return "runs release 0.1.0, which cannot confirm: update it"
 	}
-	return "has confirmed nothing yet: if that lasts, update it"
+	return "has confirmed nothing yet"
 }
