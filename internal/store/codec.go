@@ -21,8 +21,7 @@ import (
 // The checksum detects both a damaged record and one that is stored under the wrong key.
 const (
 	recordVersion = 2 // version 1 had one layer per image
-	// formatVersion is the version of the identity record, and so the format of the store. Earlier releases refuse it,
-	// instead of changing data without their checksums.
+	// formatVersion is the version of the identity record, and so the format of the store.
 	formatVersion = 4
 	recordCRCSize = record.TrailerBytes
 	stringMax     = 4096 // bytes; no string in a record is longer
@@ -46,7 +45,7 @@ func openRecord(bucket, key, value []byte) (*decoder, error) {
 	}
 	version := body[0]
 	// The version of the identity record stands for the format of the whole store, so it may differ from recordVersion.
-	isFormat := string(key) == keyIdentity && (version == formatVersion || version == frontLogFormat)
+	isFormat := string(key) == keyIdentity && version >= recordVersion && version <= formatVersion
 	if version != recordVersion && !isFormat {
 		return nil, corrupt("record %x of %s in the metadata has version %d, this program knows %d to %d",
 			key, bucket, version, recordVersion, formatVersion)
@@ -130,9 +129,8 @@ type state struct {
 	operations   uint64
 	objects      uint64
 
-	// extended is set if a job is open, or if restore points were ever retained or files shared. The record is then
-	// longer, so that release 0.1.0, which supports none of these, refuses it. That release would merge retained layers
-	// and write to shared files.
+	// extended is set if a job is open, or if restore points were ever retained or files shared. Only then does the
+	// record end with points.
 	extended bool
 	points   uint64
 }
@@ -244,23 +242,21 @@ func appendBlocks(b []byte, blocks, full *bitmap, allowFew bool) []byte {
 	return b
 }
 
-// object decodes into o a record that appendObject has written, and fails the decoder if its bitmaps contradict each
-// other. t is the table of the object's layer. A record from a release without checksums ends early, and all its
-// allocated blocks count as unproven, which means that they have no reliable checksum.
-func (d *decoder) object(o *object, t *table) {
+// objectBlocks decodes into o the first part of a record that appendObject has written: the version and which blocks the
+// object has. It fails the decoder if the bitmaps contradict each other. t is the table of the object's layer.
+func (d *decoder) objectBlocks(o *object, t *table) {
 	o.version = events.Position(d.Uint())
 	o.flags = objectFlags(d.Uint())&missing | recorded
 	o.blocks = d.blocks(t)
 	o.hidden = d.blocks(t)
 	d.require(!o.blocks.intersects(o.hidden))
+}
 
+// objectProofs decodes the rest of that record: which blocks have no reliable checksum, and which a provisional one.
+func (d *decoder) objectProofs(o *object, t *table) {
 	allAllocated := func(b *bitmap) bool { return b.except(o.blocks, nil).count == 0 }
-	if d.Len() == 0 { // an earlier release wrote it
-		o.unproven = t.copyOf(o.blocks)
-	} else {
-		o.unproven = d.blocks(t)
-		d.require(o.unproven == nil || allAllocated(o.unproven))
-	}
+	o.unproven = d.blocks(t)
+	d.require(o.unproven == nil || allAllocated(o.unproven))
 	if d.Len() > 0 {
 		o.provisional = d.blocks(t)
 		d.require(o.provisional != nil && allAllocated(o.provisional) && !o.provisional.intersects(o.unproven))
@@ -372,8 +368,7 @@ func (d *decoder) image() ImageRecord {
 	return record
 }
 
-// appendGraftedImage is appendImage for an image at the end of a record, where the Grafted flag can follow. Release
-// 0.1.0 does not have that flag.
+// appendGraftedImage is appendImage for an image at the end of a record, where the Grafted flag can follow.
 func appendGraftedImage(b []byte, record ImageRecord) []byte {
 	b = appendImage(b, record)
 	if record.Grafted {

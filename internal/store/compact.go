@@ -14,7 +14,7 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// StepBytes is the approximate limit of what one step of [Compactor.Compact] or [Compactor.Pull] copies.
+// StepBytes is the approximate limit of what one step of [Compactor.Compact] or [Compactor.PullBytes] copies.
 const StepBytes = 4 << 20
 
 // stepSize bounds a step of compaction, because the step blocks the applier.
@@ -151,18 +151,11 @@ func (c *Compactor) advance(ctx context.Context, forJob bool, next func(spaceBud
 	return c.handleStepError(w, more, err)
 }
 
-// Pull takes one bounded step of copying into a clone's own layers the data that it still reads from its parent's. The
-// clone has been flattened or is about to be. Pull returns how many objects remain to be examined. It changes no
-// content and no version. It fails with the code not_ready while compaction may not run: see [Compactor.Compact].
-func (c *Compactor) Pull(ctx context.Context, image events.ImageID) (left uint64, err error) {
-	_, left, err = c.PullBytes(ctx, image, StepBytes)
-	return left, err
-}
-
 // PullBytes takes one step of making a clone independent of its parent: it copies into the clone's own layers about
 // maxBytes of the data that the clone still reads from the parent. It returns how many bytes it has copied, and how
 // many objects remain to be examined. It does nothing if the receiving layer's file is shared with another directory.
-// Compaction copies the data later, once the file is no longer shared. Errors are those of [Compactor.Pull].
+// Compaction copies the data later, once the file is no longer shared. It changes no content and no version.
+// It fails with the code not_ready while compaction may not run: see [Compactor.Compact].
 func (c *Compactor) PullBytes(ctx context.Context, image events.ImageID, maxBytes uint64) (bytes, left uint64, err error) {
 	err = c.copyStep(ctx, func() (err error) {
 		img := c.catalogue.images[image]

@@ -2,6 +2,7 @@ package store
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -512,6 +513,12 @@ func TestAbortedFlattenGivesBackAllButWhatAGuestWrote(t *testing.T) {
 			t.Error("it is given back again after each opening")
 		}
 	}
+}
+
+// Pull is [Compactor.PullBytes] with steps of the usual size.
+func (c *Compactor) Pull(ctx context.Context, image events.ImageID) (left uint64, err error) {
+	_, left, err = c.PullBytes(ctx, image, StepBytes)
+	return left, err
 }
 
 // abandonPull makes compaction free the data that were pulled into a clone, as an aborted job does.

@@ -122,7 +122,7 @@ func (c *Compactor) cost(top, lowest *layer) (lifts bool, bytes uint64) {
 // Lift takes one step of a commit job, which merges the layers between two snapshots. It copies into the layer of the
 // top snapshot about maxBytes of the data that this snapshot reads from the layers down to the base snapshot, starting
 // at the object index. It returns the bytes copied, the index at which to continue, and whether anything is left. It
-// changes no content and no version. Errors are those of [Compactor.Pull].
+// changes no content and no version. Errors are those of [Compactor.PullBytes].
 func (c *Compactor) Lift(ctx context.Context, commit Commit, index, maxBytes uint64) (bytes, next uint64, more bool, err error) {
 	next = index
 	err = c.copyStep(ctx, func() error {
@@ -153,7 +153,7 @@ func (c *Compactor) Lift(ctx context.Context, commit Commit, index, maxBytes uin
 	return bytes, next, more, err
 }
 
-// ToPull returns how many bytes [Compactor.Pull] has left to copy of an image. It returns 0 if another directory may
+// ToPull returns how many bytes [Compactor.PullBytes] has left to copy of an image. It returns 0 if another directory may
 // share the files of the image's lowest layer, because those must not change.
 func (c *Compactor) ToPull(image events.ImageID) uint64 {
 	c.core.applying.Lock()

@@ -36,7 +36,7 @@
 // A layer's record names its parent, its file, and how much of the parent shows through. The record of an image or
 // snapshot names its layer. Objects are keyed by the layer's file, so that one layer can replace another without
 // rewriting them. References to a layer are counted on demand, never stored. Format 1, with one layer per image, is
-// refused. [Open] upgrades formats 2 and 3, which have no checksums: see compat.go.
+// refused. [Open] brings all later forms up to date: see upgrade.go.
 //
 // # In memory
 //
@@ -133,7 +133,7 @@
 // all of the lower one: invisible data are dropped, and the floor is moved down. From then on it does not matter which
 // of the two holds an object. The emptied layer is dropped, and the result has the upper layer's number. A flattened
 // image has no parent once the operation finishes, but its lowest layer stays on the parent's layer until
-// [Compactor.Pull] or Compact has copied the visible data.
+// [Compactor.PullBytes] or Compact has copied the visible data.
 //
 // Compaction is neither logged nor replayed, so after a crash only its checkpointed effects may be visible:
 //
@@ -367,7 +367,7 @@
 // that they need (see newStore). All share the locks in core.go.
 //
 //	the store       store.go open.go apply.go spanwriter.go checkpoint.go sync.go resync.go fork.go usage.go names.go
-//	                recovery.go watch.go forkimage.go vault.go heldfiles.go cut.go parcel.go readonly.go
+//	                recovery.go watch.go forkimage.go vault.go heldfiles.go cut.go parcel.go readonly.go upgrade.go
 //	compaction      compact.go compactjob.go merge.go
 //	reading         reader.go digest.go objectstates.go waiter.go integrity.go walk.go tree.go
 //	                examine.go scrub.go offer.go repair.go origin.go bychecksum.go parentproofs.go
@@ -376,6 +376,6 @@
 //	layers          layer.go layerread.go layerwrite.go layerstore.go checksums.go damage.go substitutes.go
 //	                fragments.go checksumcache.go labels.go lostchecksums.go shortfiles.go
 //	positions       progress.go markers.go
-//	metadata        metadata.go codec.go records.go metafile.go compat.go
+//	metadata        metadata.go codec.go records.go metafile.go
 //	basics          core.go errors.go objects.go radix.go objectcopy.go blockset.go
 package store

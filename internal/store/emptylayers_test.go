@@ -83,11 +83,6 @@ func TestFirstSyncSkipsEmptyLayers(t *testing.T) {
 	follower := create1(t, vfs.OS(), newDir(t))
 	s.must(follower.BeginSync(start))
 	wantFiles(t, follower)
-
-	start.Empty = nil // as an earlier release sends it
-	if got := start.WithoutEmpty(start.Layers); len(got) != 90 {
-		t.Errorf("%d of 90 layers are to be copied", len(got))
-	}
 }
 
 func TestEmptyLayersAreMergedTogether(t *testing.T) {

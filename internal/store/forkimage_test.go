@@ -75,7 +75,6 @@ func TestCloneSnapshotSharesChecksums(t *testing.T) {
 	clone.wantStates(1, "gBug")
 }
 
-// Release 0.1.0 would write to the shared files of either store.
 func TestCloneSnapshotExtendsTheStateOfItsSource(t *testing.T) {
 	s := newSpecimen(t)
 	s.write(snapshotOfFirst(1))

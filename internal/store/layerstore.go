@@ -391,8 +391,8 @@ func (ls *layerStore) adoptSpareFiles() error {
 	return ls.files.syncFolder() // a killed process may have left their names unsynced
 }
 
-// createMissingChecksums creates the checksum files that a store lacks when it is opened. The store of a release
-// without checksums lacks all of them. In any other store such a file was lost, and its name is added to lost.
+// createMissingChecksums creates the checksum files that a store lacks when it is opened. If a layer had proven
+// blocks, its file was lost, and the file's name is added to lost.
 //
 // Every block would fail its check against an empty checksum file. So the layer's blocks are first flagged durably as
 // unproven, which means that a mismatch does not make them bad.
@@ -452,8 +452,8 @@ func newLayerOf(record LayerRecord) *layer {
 	}
 }
 
-// loadObjects reads the count object records into the tables of the loaded layers, and sums up each layer's counters.
-func (ls *layerStore) loadObjects(tx *bbolt.Tx, count uint64) error {
+// loadObjects has load decode the count object records into their layers' tables, and sums up each layer's counters.
+func (ls *layerStore) loadObjects(tx *bbolt.Tx, count uint64, load func(d *decoder, l *layer, index uint64) *object) error {
 	files := make(map[uint32]*layer, len(ls.byID))
 	for _, l := range ls.byID {
 		files[l.number] = l
@@ -466,8 +466,7 @@ func (ls *layerStore) loadObjects(tx *bbolt.Tx, count uint64) error {
 			return corrupt("object %d of file %d in the metadata belongs to nothing", index, number)
 		}
 
-		o := l.objects.ensure(index)
-		d.object(o, l.objects)
+		o := load(d, l, index)
 		if o.blocks != nil {
 			l.filled++
 			l.used += uint64(o.blocks.count)

@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// keyLostChecksums is the record of [lostChecksums]. It is missing while there are none. Earlier releases ignore it.
+// keyLostChecksums is the record of [lostChecksums]. It is missing while there are none.
 const keyLostChecksums = "lost-checksums"
 
 // lostChecksums names the checksum files that were found missing, for as long as blocks lack checksums. It does not

@@ -454,8 +454,7 @@ func (c *commit) storeHistory(tx *bbolt.Tx) error {
 	return put(tx, bucketMain, []byte(keyNewJournal), []byte{recordVersion})
 }
 
-// keyQuarantine is the record of the quarantined images. It is missing while there are none, and in stores of release
-// 0.1.0.
+// keyQuarantine is the record of the quarantined images. It is missing while there are none.
 const keyQuarantine = "aside"
 
 func (c *commit) storeQuarantine(tx *bbolt.Tx) error {
@@ -465,7 +464,7 @@ func (c *commit) storeQuarantine(tx *bbolt.Tx) error {
 	return put(tx, bucketMain, []byte(keyQuarantine), appendQuarantined([]byte{recordVersion}, c.quarantined))
 }
 
-// keyTrash is the record of the trash. It is missing if the trash was never enabled, and in stores of release 0.1.0.
+// keyTrash is the record of the trash. It is missing if the trash was never enabled.
 const keyTrash = "trash"
 
 func (c *commit) storeTrash(tx *bbolt.Tx) error {
@@ -475,8 +474,7 @@ func (c *commit) storeTrash(tx *bbolt.Tx) error {
 	return put(tx, bucketMain, []byte(keyTrash), c.trash)
 }
 
-// keyFileFailures is the record of the files with failed writes or syncs. It is missing while there are none, and in
-// stores of release 0.1.0.
+// keyFileFailures is the record of the files with failed writes or syncs. It is missing while there are none.
 const keyFileFailures = "unsaved"
 
 func (m *metadata) storeFileFailures(all map[uint32]fileFailure) error {

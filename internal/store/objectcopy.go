@@ -27,8 +27,8 @@ type ObjectCopy struct {
 	// Same marks, like Blocks, the blocks that were omitted because the receiver has them: see [ObjectCopy.OmitKnown]. Nil
 	// means none.
 	Same []uint64 `json:"same,omitempty"`
-	// Good and Bad mark the allocated blocks that have passed and failed their checksums. The others are unproven, like all
-	// that come from an earlier release. Data holds a bad block as it was read, or zeroes.
+	// Good and Bad mark the allocated blocks that have passed and failed their checksums. The others are unproven.
+	// Data holds a bad block as it was read, or zeroes.
 	Good BlockSet `json:"good,omitempty"`
 	Bad  BlockSet `json:"bad,omitempty"`
 	// Expected holds the stored checksum of each bad block, in order: 32 bits, little-endian.

@@ -25,7 +25,7 @@ type Offer struct {
 	// of the bytes for an unproven one. With [ReadNothing], an unproven block has zero.
 	Sums []Checksum `json:"sums"`
 	Data []byte     `json:"data,omitempty"` // with [ReadData]: the good and unproven blocks, in order
-	// Origin is set with [ReadAll], except by release 0.3.0.
+	// Origin is set with [ReadAll].
 	Origin *Origin `json:"origin,omitempty"`
 }
 
@@ -403,7 +403,7 @@ func (in *Integrity) provable(part storedBlocks, sums map[uint64]Checksum, chang
 	return proven, nil
 }
 
-// UnprovenOffer converts blocks that were received from a release without checksums into an offer. All of them are
+// UnprovenOffer converts blocks that were received without checksums into an offer. All of them are
 // unproven in the offer, because nothing shows that their bytes are right. s names the layer and the object for which
 // the blocks were requested.
 func UnprovenOffer(s Showing, content ObjectCopy) (Offer, error) {

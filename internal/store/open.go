@@ -87,7 +87,7 @@ func takeLock(fsys vfs.FS, dir string) (io.Closer, error) {
 
 // Open opens the store in the folder dir as of its last checkpoint. Later messages must be applied again. After a crash
 // the files may already hold parts of those, so the content matches [Store.Applied] only once replay has reached the
-// position before the crash ([Store.Recovering]). It upgrades the store of an earlier release, which then refuses it.
+// position before the crash ([Store.Recovering]). It upgrades what an earlier release has stored.
 // Open fails with [ErrNotFound] if there is no store, with [vfs.ErrLocked] if it is in use,
 // and with [fault.Corrupt] if it is damaged, which includes [ErrLost] if its metadata are missing.
 func Open(fsys vfs.FS, dir string) (*Store, error) {
@@ -165,7 +165,7 @@ func (st *Store) loadAndPrepare(metaPath string) error {
 		return err
 	}
 
-	if err := st.meta.upgrade(); err != nil {
+	if err := st.upgrade(); err != nil {
 		return err
 	}
 	if err := st.layers.createMissingChecksums(st.meta, st.lost); err != nil {
@@ -200,7 +200,7 @@ func (st *Store) load() error {
 		if err := st.catalogue.load(tx, s); err != nil {
 			return err
 		}
-		if err := st.layers.loadObjects(tx, s.objects); err != nil {
+		if err := st.layers.loadObjects(tx, s.objects, st.loadObject); err != nil {
 			return err
 		}
 		if err := st.layers.openFiles(); err != nil {

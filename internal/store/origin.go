@@ -1,8 +1,6 @@
 package store
 
 import (
-	"os"
-	"path/filepath"
 	"time"
 
 	"tidemark/events"
@@ -16,7 +14,7 @@ type Origin struct {
 	Copied events.Position `json:"copied,omitempty"`
 	// From is the node of this site that they are from, if that is certain.
 	From string `json:"from,omitempty"`
-	// Made is when an earlier release created the copy. It is zero if the origin is recorded: see inferredOrigin.
+	// Made is when the copy was created. Only an origin that was inferred has it: see upgrade.go.
 	Made events.Instant `json:"made,omitzero"`
 	// Inherited is set if the blocks lie in a file of the directory that this one was cloned from.
 	Inherited bool `json:"inherited,omitempty"`
@@ -37,34 +35,8 @@ func (in *Integrity) origin(parts []*examination) *Origin {
 			return &Origin{Copied: forked, Inherited: true}
 		}
 	}
-	if recorded := in.progress.provenance; recorded.Recorded {
-		return &Origin{Copied: recorded.Copied, From: recorded.From}
-	}
-	return in.inferredOrigin()
-}
-
-// creationEntries is how many entries create an image, and so precede the first write of a directory that is no clone.
-const creationEntries = 2
-
-// inferredOrigin works out the [Origin] of a copy that has no record of it. That is the directory's first copy, or a
-// copy that release 0.3.0 or an earlier one has filled.
-//
-// It relies on two facts. Every release stores the position at which a first sync has ended (progress.reach), and the
-// blocks up to there were copied. No release writes to the lock file, so that file's modification time is when the copy
-// was created.
-func (in *Integrity) inferredOrigin() *Origin {
-	p := in.progress
-	if p.reach == 0 { // no first sync has filled it
-		return &Origin{}
-	}
-	if p.forkedAt() == 0 && p.entriesUpTo(p.reach) <= creationEntries { // its first sync ended before the first write
-		return &Origin{}
-	}
-	o := &Origin{Copied: p.reach, From: p.onlyOwnerUpTo(p.reach)}
-	if info, err := os.Stat(filepath.Join(in.layers.files.dir, lockName)); err == nil {
-		o.Made = events.InstantOf(info.ModTime())
-	}
-	return o
+	record := in.progress.provenance
+	return &Origin{Copied: record.Copied, From: record.From, Made: record.Made}
 }
 
 // forkedAt returns the position at which the history was forked from another, or zero. The caller holds core.applying.
@@ -73,16 +45,6 @@ func (p *progress) forkedAt() events.Position {
 		return 0
 	}
 	return p.tags[0].Predecessor.Position
-}
-
-// entriesUpTo returns how many entries the history has up to a position. The caller holds core.applying.
-func (p *progress) entriesUpTo(at events.Position) uint64 {
-	for _, t := range p.tags {
-		if t.Tag == at.Tag() {
-			return t.Mark.Entries + uint64(at.Entry())
-		}
-	}
-	return p.applied.Entries
 }
 
 // onlyOwnerUpTo returns the node of this site that has been the directory's only owner up to the position at, or "" if
@@ -128,6 +90,7 @@ func (in *Integrity) recordCorrection(unproven bool) {
 		record.Recorded = true
 		record.Copied = max(p.applied.Position, 1)
 		record.From = ""
+		record.Made = 0
 	}
 	p.setProvenance(record)
 }

@@ -42,15 +42,16 @@ type progress struct {
 	corrected atomic.Int64 // provenance.Corrected, for a status, which must not wait for a hung disk
 }
 
-// keyProvenance is the record of a store's provenance. It is missing until there is one, and earlier releases ignore it.
+// keyProvenance is the record of a store's provenance. It is missing until there is one.
 const keyProvenance = "provenance"
 
 // provenance is what a store records about the bytes that it has from other copies.
 type provenance struct {
-	// Recorded is set if Copied and From are those of the store's [Origin]. Otherwise that is inferred.
+	// Recorded is set once the store has taken data from another copy. Copied, From and Made are those of its [Origin].
 	Recorded  bool            `json:"recorded,omitempty"`
 	Copied    events.Position `json:"copied,omitempty"`
 	From      string          `json:"from,omitempty"`
+	Made      events.Instant  `json:"made,omitzero"`
 	Corrected events.Instant  `json:"corrected,omitzero"` // see [Integrity.Corrected]
 }
 
@@ -219,6 +220,7 @@ func (p *progress) beginSync(identity Identity, mark events.Mark, tags []events.
 	p.syncing = true
 	p.core.metaDirty = true
 	p.reach = mark.Position
+	p.setProvenance(provenance{Recorded: true, Copied: max(p.reach, 1), Corrected: p.provenance.Corrected}) // until recordFill knows more
 	p.core.mu.Lock()
 	defer p.core.mu.Unlock()
 	p.identity = identity

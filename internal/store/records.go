@@ -60,7 +60,7 @@ type SnapshotRecord struct {
 	Protected bool              `json:"protected"`
 	Group     bool              `json:"group"`
 	Layer     LayerID           `json:"layer"`
-	Frozen    bool              `json:"frozen,omitempty"` // releases 0.1.0 and 0.2.0 neither send nor read it
+	Frozen    bool              `json:"frozen,omitempty"`
 }
 
 // LayerID numbers a layer within its directory, from 1, in the order of creation. It is the same in every copy, and

@@ -273,7 +273,7 @@ func TestRepairOfAFailingDisk(t *testing.T) {
 	trust.Unproven = true
 	w.wantRepaired(trust, offer, Repaired{Blocks: 1})
 	if w.wantWhole(); w.scrub().Unproven != 1 {
-		t.Error("a block from an earlier release counts as proven")
+		t.Error("a block without a checksum counts as proven")
 	}
 }
 

@@ -339,11 +339,10 @@ func (p *RestorePoints) RetainsGarbage(point *RestorePoint) bool {
 	return slices.ContainsFunc(point.Images, isUnused) || slices.ContainsFunc(point.Snapshots, isRemoved)
 }
 
-// Jobs and restore points are few, so they are stored in JSON, as a first sync transfers them. Stores of release 0.1.0
-// have none of these records.
+// Jobs and restore points are few, so they are stored in JSON, as a first sync transfers them. Each record may be missing.
 const (
 	keyJobs      = "jobs"
-	keySurplus   = "surplus" // missing while there is none; earlier releases ignore it
+	keySurplus   = "surplus" // missing while there is none
 	keyHistory   = "history"
 	keyVault     = "vault"  // only a vault has it
 	bucketPoints = "points" // position, 8 bytes

@@ -53,6 +53,8 @@ type Store struct {
 	decisions []decision
 	imageWork []imageWork
 	writers   []*spanWriter // one per writing goroutine
+
+	completed []objectRecord // from loading until [Store.upgrade]
 }
 
 // newStore creates the empty parts of a store and connects them.

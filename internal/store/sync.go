@@ -26,16 +26,15 @@ type SyncStart struct {
 	Unfinished   []Operation       `json:"unfinished"`
 	NextSnapshot events.SnapshotID `json:"next_snapshot"`
 	NextLayer    LayerID           `json:"next_layer"`
-	// Release 0.1.0 has none of these four.
-	Jobs    []Job                    `json:"jobs,omitempty"`
-	Keep    events.HistoryConfigured `json:"keep,omitzero"`
-	Points  []*RestorePoint          `json:"points,omitempty"`
-	Clients clienttable.Table        `json:"clients,omitzero"`
-	// Releases 0.1.0 and 0.2.0 neither send nor read this.
-	Schedules ScheduleTable `json:"schedules,omitzero"`
+
+	Jobs      []Job                    `json:"jobs,omitempty"`
+	Keep      events.HistoryConfigured `json:"keep,omitzero"`
+	Points    []*RestorePoint          `json:"points,omitempty"`
+	Clients   clienttable.Table        `json:"clients,omitzero"`
+	Schedules ScheduleTable            `json:"schedules,omitzero"`
 
 	// Empty lists the layers that have no objects, in ascending order. The follower need not ask for theirs: replay brings
-	// any that they get later. Releases 0.1.0 and 0.2.0 neither send nor read it.
+	// any that they get later.
 	Empty []LayerID `json:"empty,omitempty"`
 
 	// Sequence is the sequence, in the source's journal, of the message that ends at Mark. It is only a hint.
