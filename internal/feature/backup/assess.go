@@ -92,7 +92,7 @@ func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.T
 		out.Error = s.verified.trouble(p, now)
 	}
 	if out.Error != "" && out.Diagnosis == nil {
-		// A nil diagnosis marks the error of an earlier release, and the reader would then derive one from the text.
+		// A nil diagnosis would make a reader of release 0.6.0 derive one from the text.
 		out.Diagnosis = new(hints.Diagnosis)
 	}
 	return out

@@ -175,10 +175,10 @@ func (s *selection) review(b repo.Backup) {
 	}
 	// An unused later backup is damaged, is of a diverged history, or is of a site at which the pool has another name.
 	warnOfLast("%s has a backup at a later position, which is not used: %s", func(other repo.Backup) bool {
-		return other.Position > b.Position && choice.SameDirectory(other, b)
+		return other.Position > b.Position && b.SameDirectory(other)
 	})
 	warnOfLast("%s was also the name of another directory, whose last backup is %s", func(other repo.Backup) bool {
-		return other.Directory == b.Directory && other.SiteUUID() == b.SiteUUID() && !choice.SameDirectory(other, b)
+		return other.Directory == b.Directory && other.SiteUUID() == b.SiteUUID() && !b.SameDirectory(other)
 	})
 	if slices.ContainsFunc(s.chosen, func(other repo.Backup) bool { return other.Time.Sub(b.Time) > staleInterval }) {
 		s.warnf("%s was last backed up on %s, days before others: it may have been removed since",

@@ -227,7 +227,7 @@ func (all backups) continuedElsewhere(old repo.Backup) bool {
 // continues reports whether the history of b passes through the position of old.
 func (all backups) continues(b, old repo.Backup) bool {
 	switch {
-	case b.Position < old.Position || !SameDirectory(b, old):
+	case b.Position < old.Position || !b.SameDirectory(old):
 		return false
 	case len(b.Claims) == 0:
 		return all.continuesWithoutClaims(b, old)
@@ -241,6 +241,27 @@ func (all backups) continues(b, old repo.Backup) bool {
 		return events.TagClaimed{Tag: c.Tag, Predecessor: events.Mark{Position: c.After}}
 	})}
 	return !history.Lacks(old.Position) && sameClaim
+}
+
+// continuesWithoutClaims reports whether the history of b passes through the position of old, for a backup b of release
+// 0.3.0, which recorded no claims. If the writer or the tag is the same, the times decide. Otherwise both backups must
+// be of the same schedule, and the schedule's numbering decides. A new primary continues the numbering from the last
+// backup in its own history. So if a backup at a later position has old's number or a lower one, the new primary's
+// history lacks old.
+func (all backups) continuesWithoutClaims(b, old repo.Backup) bool {
+	if b.Writer == old.Writer || b.Position.Tag() == old.Position.Tag() {
+		// b's position is not before old's. If b is the older all the same, a site has gone back to an archive, and has used
+		// those positions again for other entries.
+		return b.Time >= old.Time
+	}
+	series := old.Scheduled.Series
+	if b.Scheduled.Series != series {
+		return false
+	}
+	branched := slices.ContainsFunc(all, func(other repo.Backup) bool {
+		return other.Scheduled.Series == series && other.Position > old.Position && other.Scheduled.Number <= old.Scheduled.Number
+	})
+	return !branched
 }
 
 // chainOf returns the chain of a tag's claim, or zero if the backup has not recorded that tag.

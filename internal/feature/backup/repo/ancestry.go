@@ -1,6 +1,7 @@
 package repo
 
 import (
+	"cmp"
 	"regexp"
 	"strings"
 
@@ -40,6 +41,22 @@ type Schedule struct {
 func (b Backup) SiteUUID() string {
 	site, _, _ := strings.Cut(b.Writer, "/")
 	return site
+}
+
+// SameDirectory reports whether two backups are known to be of the same directory, even if different sites have made
+// them. If the history of either is unknown, they must have the same writer.
+func (b Backup) SameDirectory(other Backup) bool {
+	if b.historyID() == "" || other.historyID() == "" {
+		return b.Writer == other.Writer
+	}
+	return b.historyID() == other.historyID()
+}
+
+// historyID returns the ID of the backup's history, or "". Release 0.3.0 has recorded it only in scheduled backups, as the
+// first part of Series. Decoding does not fill in History from there, because readers take it to come with claims.
+func (b Backup) historyID() string {
+	ofSeries, _, _ := strings.Cut(b.Scheduled.Series, "/")
+	return cmp.Or(b.History, ofSeries)
 }
 
 // DraftSuffix ends the names that the images of a backup have while they are restored. The end of the backup's ID tells

@@ -14,7 +14,7 @@ import (
 
 // Continuous is the place of a base or a moment in a continuous backup.
 type Continuous struct {
-	// Series is as in [Scheduled], which a base lacks so that no schedule of release 0.3.0 removes it.
+	// Series is as in [Scheduled], which a base lacks so that no schedule removes it by its counts.
 	Series string `json:"series"`
 	// Base is the ID of the backup that the segments build on. A base has its own.
 	Base string `json:"base"`
