@@ -7,8 +7,7 @@ import (
 )
 
 // ClaimNote is what a claim records about the replacement of a primary. The note is stored as a suffix of
-// [TagClaimed.Incarnation], because every release preserves that text and earlier releases do not interpret it. Earlier
-// releases would refuse a claim with a new field, and would not treat a new [TagReason] as a promotion.
+// [TagClaimed.Incarnation].
 type ClaimNote struct {
 	// Replaces is set on a forced promotion that replaces the primary of the predecessor's tag.
 	Replaces bool

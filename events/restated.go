@@ -96,7 +96,7 @@ type FailureRecord struct {
 	Message string        `json:"message"`
 	At      Instant       `json:"at"`
 	Count   int           `json:"count"` // of consecutive failures
-	// Diagnosis has the cause and the remedies of Message, as JSON. Releases up to 0.5.0 omit it.
+	// Diagnosis has the cause and the remedies of Message, as JSON. Releases up to 0.5.0 have stored none.
 	Diagnosis string `json:"diagnosis,omitempty"`
 }
 

@@ -37,7 +37,7 @@ type BackupSettings struct {
 	Repo      string `json:"repo"`
 	Bandwidth uint64 `json:"bandwidth,omitempty"` // bytes read per second; 0: no limit
 	KeepCounts
-	// VerifySeconds is how often the schedule verifies its backups; 0: never. Release 0.3.0 skips it.
+	// VerifySeconds is how often the schedule verifies its backups; 0: never.
 	VerifySeconds uint32 `json:"verify_every_seconds,omitempty"`
 	// ContinuousSeconds is how often the schedule also ships the changed blocks; 0: never. Each of those moments can be
 	// restored for ContinuousKeepSeconds.

@@ -197,7 +197,7 @@ func (d *dirResources) buildClone(ctx context.Context, from *events.Source) erro
 		what = from.Image.From
 	case from.Position == 0:
 		return fault.New(fault.Busy,
-			"a policy service or a notifier of an earlier release has left out which snapshot of %s is to be cloned: upgrade every node",
+			"a node has left out which snapshot of %s is to be cloned: upgrade every node, through release 0.6.0 or with all of them stopped",
 			from.Name)
 	}
 

@@ -75,7 +75,7 @@ type presence struct {
 func (p *presence) load(now time.Time) {
 	var last presenceRecord
 	switch data, err := vfs.ReadWhole(p.fs, p.file); {
-	case errors.Is(err, fs.ErrNotExist): // a new node, or one that release 0.4.0 ran
+	case errors.Is(err, fs.ErrNotExist): // a new node, or the data of a release up to 0.4.0
 		last.At = now
 	case err != nil, json.Unmarshal(data, &last) != nil:
 		last = presenceRecord{}

@@ -104,13 +104,12 @@ type LastBackup struct {
 	// Overdue is set while the schedule cannot make backups. Error says why, or else what else it cannot do.
 	Overdue bool   `json:"overdue,omitempty"`
 	Error   string `json:"error,omitempty"`
-	// Untried is set from the directory's opening until the schedule has first succeeded or failed. Releases up to 0.5.0 do
-	// not send it.
+	// Untried is set from the directory's opening until the schedule has first succeeded or failed.
 	Untried bool `json:"untried,omitempty"`
 	BackupCoverage
 	// Continuous is set for a schedule that also ships changes.
 	Continuous *ContinuousBackup `json:"continuous,omitempty"`
-	// Diagnosis is that of Error. Releases up to 0.5.0 do not send it.
+	// Diagnosis is that of Error.
 	Diagnosis *hints.Diagnosis `json:"diagnosis,omitempty"`
 }
 
@@ -142,9 +141,9 @@ type BackupRequest struct {
 	// Label is stored in the backup.
 	Label     string `json:"label,omitempty"`
 	Bandwidth uint64 `json:"bandwidth,omitempty"` // bytes read per second; 0: no limit
-	// Full reads all data, and takes none from the list of an earlier backup. Release 0.3.0 refuses it.
+	// Full reads all data, and takes none from the list of an earlier backup.
 	Full bool `json:"full,omitempty"`
-	// Freeze makes the backup fail unless its snapshot is frozen. Release 0.3.0 refuses it.
+	// Freeze makes the backup fail unless its snapshot is frozen.
 	Freeze bool `json:"freeze,omitempty"`
 }
 
@@ -155,7 +154,7 @@ type BackupRestoreRequest struct {
 	// Image selects one image. Without it all are restored, and the directory may have no others.
 	Image     string `json:"image,omitempty"`
 	Bandwidth uint64 `json:"bandwidth,omitempty"`
-	// Salvage leaves zeroes for what is lost. The job then fails, but its images stay. Release 0.3.0 refuses it.
+	// Salvage leaves zeroes for what is lost. The job then fails, but its images stay.
 	Salvage bool `json:"salvage,omitempty"`
 }
 
@@ -178,9 +177,9 @@ type BackupListRequest struct {
 	Directory string `json:"directory,omitempty"`
 	Label     string `json:"label,omitempty"`
 	ID        string `json:"id,omitempty"`
-	// Measure finds StoredBytes of unfinished backups, which takes a listing of all chunks. Release 0.3.0 refuses it.
+	// Measure finds StoredBytes of unfinished backups, which takes a listing of all chunks.
 	Measure bool `json:"measure,omitempty"`
-	// Salvage also finds the ID of a moment after a lost index. Release 0.4.0 refuses it.
+	// Salvage also finds the ID of a moment after a lost index.
 	Salvage bool `json:"salvage,omitempty"`
 }
 

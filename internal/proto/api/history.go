@@ -33,8 +33,7 @@ type PointInTime struct {
 type ResolvedPoint struct {
 	Time     events.Instant  `json:"time"`
 	Position events.Position `json:"position"`
-	// ClockNote is set by [PastFind] if the journal passes the requested time more than once. No request may have it,
-	// because earlier releases would refuse that.
+	// ClockNote is set by [PastFind] if the journal passes the requested time more than once.
 	ClockNote string `json:"clock_note,omitempty"`
 }
 
@@ -80,8 +79,7 @@ type MarkRequest struct {
 type ActivityRequest struct {
 	Time events.Instant `json:"time"`
 	Span time.Duration  `json:"span"` // nanoseconds
-	// Step replaces the minute by which writes are summed, and Image selects the image that has or had that name. Releases
-	// up to 0.2.0 refuse both.
+	// Step replaces the minute by which writes are summed, and Image selects the image that has or had that name.
 	Step  time.Duration `json:"step,omitempty"` // nanoseconds; whole seconds
 	Image string        `json:"image,omitempty"`
 }
@@ -117,7 +115,7 @@ type PastCloneRequest struct {
 	Into     events.DirectoryID   `json:"into"`
 	Name     events.DirectoryName `json:"name"`
 	Node     string               `json:"node"`
-	// Image replaces Position: the folder gets only that image. Releases up to 0.2.0 refuse it.
+	// Image replaces Position: the folder gets only that image.
 	Image *events.SourceImage `json:"image,omitempty"`
 }
 

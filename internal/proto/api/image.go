@@ -76,8 +76,7 @@ type SnapRequest struct {
 	Snapshot string `json:"snapshot"`
 }
 
-// SnapCreateRequest asks for a snapshot. With Freeze, the request fails unless the snapshot is frozen. Releases 0.1.0 and
-// 0.2.0 reject that field.
+// SnapCreateRequest asks for a snapshot. With Freeze, the request fails unless the snapshot is frozen.
 type SnapCreateRequest struct {
 	SnapRequest
 	Freeze bool `json:"freeze,omitempty"`

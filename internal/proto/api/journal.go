@@ -291,8 +291,7 @@ type JournalLost struct {
 
 // JournalResetRequest asks for a journal to be replaced with an empty one.
 type JournalResetRequest struct {
-	// Discard deletes the old journal instead of keeping it. The field is always sent, so that a service of release 0.1.0,
-	// which keeps nothing, rejects the request.
+	// Discard deletes the old journal instead of keeping it.
 	Discard bool `json:"discard"`
 }
 

@@ -77,7 +77,7 @@ type Schedule struct {
 	Error   string `json:"error,omitempty"`
 	// Unfrozen says why the last run could not freeze its snapshot. Only the owner reports it.
 	Unfrozen string `json:"unfrozen,omitempty"`
-	// Diagnosis is that of Error. Releases up to 0.5.0 do not send it.
+	// Diagnosis is that of Error.
 	Diagnosis *hints.Diagnosis `json:"diagnosis,omitempty"`
 }
 

@@ -15,7 +15,6 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/transfer/diskfile"
 )
 
@@ -93,15 +92,8 @@ func (e *exporter) find(ctx context.Context) (err error) {
 	if e.directory, err = e.Site.Resolve(limited, e.name.DirectoryName); err != nil {
 		return e.Site.ExplainDirectorySnapshot(limited, e.name, err)
 	}
-	// A host of any release answers ImageList. So if ContentInfo then finds no responder, the host is too old, and not down.
-	if err := api.ImageList.Do(ctx, e.host(e.directory), api.Nothing{}); err != nil {
-		return err
-	}
 	name := api.ContentName{Image: e.name.Image, Snapshot: e.name.Snapshot}
-	e.content, err = api.ContentInfo.Call(limited, e.Site.Host(e.directory), name)
-	if rpc.IsNoResponder(err) {
-		return fmt.Errorf("%w; a node of release 0.2.0 or earlier serves images only over NBD", err)
-	}
+	e.content, err = api.ContentInfo.Call(ctx, e.host(e.directory), name)
 	return e.Site.ExplainDirectorySnapshot(limited, e.name, err)
 }
 

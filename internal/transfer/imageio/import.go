@@ -265,7 +265,7 @@ func (i *importer) fill(ctx context.Context) (length uint64, err error) {
 		i.Console.Warn(fmt.Sprintf("the import begins again, through the journal: %v", cause))
 		i.Progress.Begin("importing " + i.name.String())
 	}}
-	done, err := sender.Fill(ctx, reference(i.image), func(ctx context.Context, to nbd.Device) (err error) {
+	done, err := sender.Fill(ctx, i.image.UUID, func(ctx context.Context, to nbd.Device) (err error) {
 		length, err = i.copy(ctx, to)
 		return err
 	})
@@ -278,7 +278,7 @@ func (i *importer) fill(ctx context.Context) (length uint64, err error) {
 // fillThroughJournal writes the disk to the new image with ordinary, journaled writes, and returns the disk's length
 // once all of them are durable. After a failure, it drops the writes that have not reached the owner yet.
 func (i *importer) fillThroughJournal(ctx context.Context) (length uint64, err error) {
-	image, err := i.link.Open(ctx, reference(i.image), "", false) // the image itself, not a snapshot, and writable
+	image, err := i.link.Open(ctx, i.image.UUID, "", false) // the image itself, not a snapshot, and writable
 	if err != nil {
 		return 0, err
 	}

@@ -1,7 +1,6 @@
 package imageio
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -125,7 +124,7 @@ func (i *importer) removeImage(ctx context.Context, id events.ImageID) error {
 		}
 		err := i.removeSnapshots(ctx, image)
 		if err == nil {
-			err = api.ImageRemove.Do(ctx, i.host(i.directory), api.ImageRequest{Image: reference(image)})
+			err = api.ImageRemove.Do(ctx, i.host(i.directory), api.ImageRequest{Image: image.UUID})
 		}
 		if fault.Ignore(fault.NotFound, err) != nil {
 			return err
@@ -134,14 +133,10 @@ func (i *importer) removeImage(ctx context.Context, id events.ImageID) error {
 	return fault.Ignore(fault.NotFound, err)
 }
 
-// reference returns the string by which requests should name an image. That is the image's UUID, which stays correct
-// even if another image takes the name. A site of release 0.2.0 has no UUIDs, so there it is the name.
-func reference(image api.Image) string { return cmp.Or(image.UUID, image.Image) }
-
 func (i *importer) removeSnapshots(ctx context.Context, image api.Image) error {
-	all, err := api.SnapList.Call(ctx, i.host(i.directory), api.ImageRequest{Image: reference(image)})
+	all, err := api.SnapList.Call(ctx, i.host(i.directory), api.ImageRequest{Image: image.UUID})
 	for _, s := range all {
-		err := api.SnapRemove.Do(ctx, i.host(i.directory), api.SnapRequest{Image: reference(image), Snapshot: s.Snapshot})
+		err := api.SnapRemove.Do(ctx, i.host(i.directory), api.SnapRequest{Image: image.UUID, Snapshot: s.Snapshot})
 		if fault.Ignore(fault.NotFound, err) != nil {
 			return fmt.Errorf("remove %s, which was taken during an import: %w", s.Name, err)
 		}

@@ -80,7 +80,7 @@ func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error
 	}
 	var jobs []api.Job
 	if err == nil {
-		// A host of release 0.1.0 has no jobs. Without them fewer entries get names, but none gets a wrong one.
+		// Without the jobs fewer entries get names, but none gets a wrong one.
 		jobs, _ = api.JobList.Call(reqCtx, e.client.HostOnce(d), api.ImageRequest{})
 	}
 	if isUnopened(err) {
