@@ -112,15 +112,3 @@ func (c *ObjectCopy) RepairFrom(local ObjectCopy, offset uint64, sameVersion boo
 	c.setChecks(checks)
 	return nil
 }
-
-// ClearBad turns the bad blocks into unproven zeroes. The caller must know that no referenced layer shows those blocks,
-// because a reader would get the zeroes instead of an error.
-func (c *ObjectCopy) ClearBad() {
-	for i, block := range c.allocated() {
-		if c.Bad.Has(block) {
-			clear(c.dataOf(i))
-		}
-	}
-	c.Bad = nil
-	c.Expected = nil
-}

@@ -117,7 +117,7 @@ func TestGarbageThatNothingShowsIsNoDamage(t *testing.T) {
 		events.SnapshotRemoved{Image: 1, Snapshot: 1},
 	)
 	spoilInFirstLayer(t, source, 1)
-	for _, st := range []*Store{source, syncedFrom(t, source, func(*ObjectCopy) {}), syncedFrom(t, source, (*ObjectCopy).ClearBad)} {
+	for _, st := range []*Store{source, syncedFrom(t, source, func(*ObjectCopy) {})} {
 		j.now.check(t, st)
 		if damage, errs := st.Integrity().Damaged(), st.Reader().ReadErrors(); len(damage) > 0 || errs > 0 {
 			t.Errorf("damage %+v, %d failed reads", damage, errs)
