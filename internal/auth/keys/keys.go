@@ -243,8 +243,8 @@ func Trust(file string) (*tls.Config, error) {
 	return &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}, nil
 }
 
-// Trusting returns the option that verifies a server's certificate with trust, if the server presents one. From
-// version 1.56, nats.go would demand TLS with this option. That is why go.mod stays at 1.55.
+// Trusting returns the option that verifies a server's certificate with trust, if the server presents one. It is
+// for a connection that package bus or detour makes: [nats.Connect] would demand TLS with it.
 func Trusting(trust *tls.Config) nats.Option {
 	return func(o *nats.Options) error {
 		o.TLSConfig = trust.Clone()

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/detour"
 	"tidemark/internal/proto/rpc"
 )
 
@@ -127,7 +128,7 @@ func (g *gate) confirm(ctx context.Context) error {
 				addresses[0], addresses[i] = addresses[i], addresses[0]
 			}
 			for _, address := range addresses {
-				if nc, err := nats.Connect(address, slices.Concat(options, receipt.Options())...); err == nil {
+				if nc, err := detour.Connect(address, slices.Concat(options, receipt.Options())...); err == nil {
 					g.loggedIn(nc, receipt)
 					last = address
 					break

@@ -343,14 +343,14 @@ func (c *cluster) dial(s *server) (connected bool) {
 	o.DiscoveredServersCB = nil
 	o.DisconnectedErrCB = nil
 	o.ClosedCB = func(*nats.Conn) { close(closed) }
-	nc, err := o.Connect()
+	nc, err := ConnectWith(o)
 	// Servers announce IP addresses, which their certificates may lack. The NATS client then verifies the certificate
 	// against the host name with which it first connected, and a detour must do the same.
 	byName := errors.As(err, new(x509.HostnameError)) && tlsName != "" && net.ParseIP(s.url.Hostname()) != nil
 	if byName {
 		o.TLSConfig = cmp.Or(o.TLSConfig.Clone(), &tls.Config{MinVersion: tls.VersionTLS12})
 		o.TLSConfig.ServerName = cmp.Or(o.TLSConfig.ServerName, tlsName)
-		nc, err = o.Connect()
+		nc, err = ConnectWith(o)
 	}
 	if err != nil {
 		return false

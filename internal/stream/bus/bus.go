@@ -53,6 +53,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/memory"
 	"tidemark/internal/base/redact"
+	"tidemark/internal/proto/detour"
 )
 
 const (
@@ -319,7 +320,7 @@ const (
 func Reach(url string, options ...nats.Option) (nc *nats.Conn, err error) {
 	for try := range connectAttempts {
 		time.Sleep(time.Duration(try) * connectDelay)
-		nc, err = nats.Connect(url, options...)
+		nc, err = detour.Connect(url, options...)
 		mayBeReloading := errors.Is(err, nats.ErrAuthorization) || Hangup(err)
 		if !mayBeReloading {
 			break

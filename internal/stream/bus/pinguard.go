@@ -113,7 +113,7 @@ func (g *guard) probe(network, address string, urls []string) (err error) {
 	o.ClosedCB = nil
 	for _, o.Url = range urls {
 		var nc *nats.Conn
-		if nc, err = o.Connect(); err == nil {
+		if nc, err = detour.ConnectWith(o); err == nil {
 			err = g.check(nc)
 			nc.Close()
 		}
