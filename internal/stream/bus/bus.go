@@ -272,7 +272,12 @@ func (b *Bus) EnsureStreams(ctx context.Context, streams []events.Stream) error 
 
 		// If another process has just created the stream, its configuration stays.
 		cfg := withReplicas(streamConfig(s), b.Replicas())
-		if _, err := b.js.CreateStream(ctx, cfg); err != nil && !errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) {
+		switch created, err := b.js.CreateStream(ctx, cfg); {
+		case err == nil:
+			if err := b.refuseRemains(ctx, created.CachedInfo()); err != nil {
+				return err
+			}
+		case !errors.Is(err, jetstream.ErrStreamNameAlreadyInUse):
 			return b.limitError("create", s, err)
 		}
 		if err := b.syncer.Sync(ctx, s.Name); err != nil {

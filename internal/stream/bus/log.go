@@ -184,6 +184,9 @@ func (b *Bus) RemoveLogWhile(ctx context.Context, name string, allowed func(cont
 		if err := allowed(ctx); err != nil {
 			return err
 		}
+		if err := b.emptyIfFilesStay(ctx, name); err != nil {
+			return err
+		}
 		return b.js.DeleteStream(ctx, name)
 	})
 	if err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {

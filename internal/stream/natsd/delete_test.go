@@ -1,6 +1,10 @@
 package natsd
 
 import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -8,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest/tier"
+	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // The server renames a stream's folder before it removes it. The new name must fit the file system too.
@@ -33,5 +38,27 @@ func TestJournalWithTheLongestNameIsDeleted(t *testing.T) {
 	}
 	if held := again.CachedInfo().State.Msgs; held != 0 {
 		t.Errorf("a new journal of that name has %d messages of the deleted one", held)
+	}
+}
+
+// A crash may come between the server's part of a deletion and the removal of the files.
+func TestRepeatedDeletionRemovesWhatTheServerHasLeft(t *testing.T) {
+	tier.Medium(t)
+	t.Parallel()
+	dir := t.TempDir()
+	cfg := jetstream.StreamConfig{Name: strings.Repeat("x", 250), Subjects: []string{"long"}}
+	folder := jsfile.StreamFolder(dir, cfg.Name)
+	s := start(t, config(dir))
+	must(connect(t, s).js.CreateStream(t.Context(), cfg))(t)
+	s.Stop()
+	if err := os.Remove(filepath.Join(folder, "meta.inf")); err != nil {
+		t.Fatal(err)
+	}
+	c := connect(t, start(t, config(dir)))
+	if err := errors.Join(c.js.DeleteStream(t.Context(), cfg.Name), c.nc.Flush()); !errors.Is(err, jetstream.ErrStreamNotFound) {
+		t.Errorf("delete: %v", err)
+	}
+	if _, err := os.Stat(folder); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("the folder is left: %v", err)
 	}
 }

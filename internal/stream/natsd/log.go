@@ -138,6 +138,9 @@ func (l *limitLog) takeLogSlot(why string) bool {
 // startProtected starts a server, and keeps it from deleting a stream that it fails to open. After an error JetStream
 // does not run.
 func startProtected(srv *server.Server, cfg Config) error {
+	if err := finishDeletions(srv, cfg); err != nil {
+		return err
+	}
 	watch := &storeWatch{serverLog: newServerLog(cfg), server: srv}
 	setLogger(srv, cfg, watch)
 	return cfg.store().Protect(func() (bool, error) {

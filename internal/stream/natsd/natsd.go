@@ -44,7 +44,7 @@
 //
 // The server deletes or truncates what it cannot read. Package [jsfile], which alone knows the server's files and
 // texts, checks the store before each start and protects it during one. The server reports errors only in its log
-// (log.go). replace.go replaces damaged streams.
+// (log.go). replace.go replaces damaged streams, and delete.go removes the files that the server leaves of deleted ones.
 //
 // # A cluster
 //

@@ -63,7 +63,7 @@ func TestServerHasTheLayout(t *testing.T) {
 		fmt.Sprintf("rlBadThresh = %d * 1024 * 1024 ", recordMax>>20),
 		fmt.Sprintf("closeFDsIdle = %v * time.Second", idleFileTimeout.Seconds()),
 		"hbit = 1 << 31 ebit = 1 << 63 tbit = 1 << 62 )",                                   // headersFlag, recordUnused, recordTombstone
-		"tsep+filepath.Base(fs.fcfg.StoreDir)",                                             // a dot marks a deleted stream
+		"tsep+filepath.Base(fs.fcfg.StoreDir)+tsep+nuid.Next())",                           // the name of a deleted stream
 		"defaultLargeBlockSize = 8 * 1024 * 1024 ", "maxBlockSize = defaultLargeBlockSize", // below bus.TrimSlack
 		"FileStreamInfo struct { Created time.Time StreamConfig }",
 	)
@@ -80,8 +80,13 @@ func TestServerHasTheLayout(t *testing.T) {
 		is("defaultStoreDirName", filepath.Base(RaftFolder(""))),
 		is("defaultMetaGroupName", MetaGroup),
 		`"%s-R%d%s-%s", prefix, len(peers), storage.String()[:1]`, // InMemory
+		"os.RemoveAll(filepath.Join(streamDir, sa.Config.Name))",  // a member needs no FinishDeletion
 		"LastSeq uint64 `json:\"last_seq\"` Subject", "*JSApiStreamPurgeRequest `json:\"request,",
 	)
+	server.mustHave(t, "accounts.go", // natsd links to it
+		"func (a *Account) subscribeInternal(subject string, cb msgHandler) (*subscription, error) {")
+	server.mustHave(t, "events.go",
+		"type msgHandler func(sub *subscription, client *client, acc *Account, subject, reply string, rmsg []byte)")
 	server.mustHave(t, "jetstream_api.go", "JSApiStreamPurgeRequest struct { Sequence uint64 `json:\"seq,")
 }
 
