@@ -200,7 +200,8 @@ func (f *Folder) DropReceipt(stream string) error {
 // closed. If the reason is Overtaken, the journal is intact, so refuse leaves a receipt in the ring's place. For any
 // other reason it leaves none, because the journal may lack flushed writes.
 func (f *Folder) refuse(stream string, h Header, why Refusal) error {
-	name := fmt.Sprintf("%s-%016x", stream, cmp.Or(h.Number, newNumber())) // a damaged header has no number
+	// A damaged header has no number. A stream's name may be almost as long as a file's.
+	name := fmt.Sprintf("%.230s-%016x", stream, cmp.Or(h.Number, newNumber()))
 	kept := filepath.Join(f.dir, refusedFolder, name)
 	f.log.Error("a front log is refused: its writes are not applied, and it is kept", "stream", stream, "why", why, "file", kept)
 	if err := f.makeFolder(refusedFolder); err != nil {

@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -138,7 +137,7 @@ func (s *Syncer) Unsynced(stream string) ([]uint64, error) {
 // running.
 func (s *Syncer) MoveUnsynced(stream string) error {
 	b := s.stream(stream)
-	folder := filepath.Join(s.store.Dir, tornFolder, stream+"-"+strconv.FormatInt(time.Now().UnixNano(), 10))
+	folder := filepath.Join(s.store.Dir, tornFolder, fmt.Sprintf("%.230s-%d", stream, time.Now().UnixNano())) // within fileNameMax
 	s.store.Log.Warn("the end of a journal that was not synced has a hole; the blocks after it are moved away",
 		"stream", stream, "folder", folder)
 	blocks, err := s.Unsynced(stream)
