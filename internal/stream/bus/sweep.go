@@ -14,7 +14,7 @@ import (
 
 // Sweep drops the messages whose subjects match filter, and that come before a given sequence. That sequence, the
 // parameter below, must be greater than 1. Sweep syncs nothing, so it is only for records that do no harm if a power
-// cut brings them back. The server does not rewrite a block file for such a purge.
+// cut brings them back.
 func (b *Bus) Sweep(ctx context.Context, stream, filter string, below uint64) error {
 	if err := b.checkPurgeSpace(); err != nil {
 		return fmt.Errorf("purge %s: %w", filter, err)

@@ -23,7 +23,7 @@ const Relaxed = "relaxed"
 type Syncer interface {
 	// Sync returns when every message acknowledged before the call is safe.
 	Sync(ctx context.Context, stream string) error
-	// Trimmed must be called after each purge of a stream's oldest messages.
+	// Trimmed must be called after each purge of a stream.
 	Trimmed(ctx context.Context, stream string) error
 }
 

@@ -23,8 +23,8 @@
 // Measured with `tidemark bench append` on a disk with a cheap fsync, the first way appends unflushed batches about
 // three times as fast and is equal for flushed ones; with an expensive fsync the difference grows. It depends on how
 // this server version stores a stream, so [Start] verifies it with a probe message, and falls back to SyncAlways if the
-// probe is not found in a block file. Trimming is part of the contract: the server may rewrite the oldest block without
-// syncing it, see [Server.Trimmed].
+// probe is not found in a block file. Trimming is part of the contract: the server may rewrite blocks without
+// syncing them, see [Server.Trimmed].
 //
 // After a power cut a journal may have a hole where one unsynced block ends and the next begins. [Start] repairs it
 // (sync.go), and then replays front logs into their journals (front.go). A single server restarts itself when a full

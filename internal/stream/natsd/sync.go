@@ -21,14 +21,14 @@ func (s *Server) Sync(ctx context.Context, stream string) error {
 	return s.files.Sync(ctx, stream)
 }
 
-// Trimmed syncs a stream's oldest block file. It must be called after the stream's oldest messages were purged, because
-// the server may have rewritten the file in which the purge ended, without syncing it. A power cut before this sync may
-// lose that file, which is why callers keep the margin bus.TrimSlack.
+// Trimmed must be called after each purge of a stream. It syncs the block files that the server may have rewritten without
+// a sync. A power cut before that may lose the file in which a journal's trim ended, which is why callers keep the margin
+// bus.TrimSlack.
 func (s *Server) Trimmed(ctx context.Context, stream string) error {
 	if s.sync != SyncFiles {
 		return ctx.Err()
 	}
-	return s.files.SyncOldest(ctx, stream)
+	return s.files.SyncPurged(ctx, stream)
 }
 
 // PinOldest is meant to surround a purge, so that appends do not wait for it: see [jsfile.Syncer.PinOldest].

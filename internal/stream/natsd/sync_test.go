@@ -14,6 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/natsd/jsfile"
 )
@@ -238,6 +239,41 @@ func TestTrimmed(t *testing.T) {
 		t.Fatalf("message %d of %d is the last to survive", got, last)
 	}
 	c.mustHold(cut, last)
+}
+
+// A block that a purge empties is rewritten if it has tombstones for earlier blocks.
+func TestPurgeOfASubjectRewritesAMiddleBlock(t *testing.T) {
+	tier.Medium(t)
+	t.Parallel()
+	s := start(t, config(t.TempDir()))
+	d := watch(t, s)
+	js := connect(t, s).js
+	const name = "KEPT_test"
+	stream := must(js.CreateStream(t.Context(), jetstream.StreamConfig{Name: name, Subjects: []string{"kept.*"}}))(t)
+	blocks := jsfile.StreamFolder(s.cfg.Dir, name+"/msgs")
+	publishUntil := func(subject, block string) {
+		for !must(vfs.OS().Exists(filepath.Join(blocks, block)))(t) {
+			must(js.Publish(t.Context(), subject, make([]byte, 1<<20)))(t)
+		}
+	}
+	purge := func(subject string) {
+		err := errors.Join(s.Sync(t.Context(), name), stream.Purge(t.Context(), jetstream.WithPurgeSubject(subject)))
+		if err := errors.Join(err, s.Trimmed(t.Context(), name), s.Sync(t.Context(), name)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	must(js.Publish(t.Context(), "kept.stays", nil))(t)
+	must(js.Publish(t.Context(), "kept.first", nil))(t)
+	publishUntil("kept.second", "2.blk")
+	purge("kept.first")
+	publishUntil("kept.second", "3.blk")
+	must(js.Publish(t.Context(), "kept.stays", nil))(t)
+	purge("kept.second")
+
+	middle := must(os.ReadFile(filepath.Join(blocks, "2.blk")))(t)
+	if synced := d.files[name+"/msgs/2.blk"]; len(middle) > 1<<10 || !bytes.Equal(middle, synced) {
+		t.Errorf("the middle block has %d bytes, and was synced with %d", len(middle), len(synced))
+	}
 }
 
 // forgetRemoved takes what was unlinked off the disk.

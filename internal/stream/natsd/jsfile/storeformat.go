@@ -25,7 +25,7 @@ const (
 	headersFlag   = 1 << 31 // in the length
 	sectorBytes   = 512
 
-	// compressedMagic begins a block of a stream with compression, which the server never cuts off.
+	// compressedMagic begins a block of a stream with compression. Tidemark creates no such stream.
 	compressedMagic = "cmp\x01"
 )
 
@@ -45,8 +45,8 @@ func checksum(name string, content []byte) []byte {
 }
 
 // validBytes returns how many bytes at the start of a block file consist of valid records. The server cuts off the
-// rest. stream and number identify the file, and are the key of its checksums. A compressed file counts as wholly
-// valid, because the server never cuts it.
+// rest. stream and number identify the file, and are the key of its checksums. A compressed file is not checked,
+// and counts as wholly valid.
 func validBytes(stream string, number uint64, block []byte) int {
 	if bytes.HasPrefix(block, []byte(compressedMagic)) {
 		return len(block)

@@ -58,9 +58,9 @@ func (s *Syncer) Sync(ctx context.Context, stream string) error {
 	return retryOnShortage(ctx, s.stream(stream).sync)
 }
 
-// SyncOldest syncs a stream's oldest block, which a purge may have rewritten.
-func (s *Syncer) SyncOldest(ctx context.Context, stream string) error {
-	return retryOnShortage(ctx, s.stream(stream).syncOldest)
+// SyncPurged syncs the blocks of a stream that a purge may have rewritten.
+func (s *Syncer) SyncPurged(ctx context.Context, stream string) error {
+	return retryOnShortage(ctx, s.stream(stream).syncPurged)
 }
 
 // SyncFolders syncs the folders from that of the streams up to the parent of Store.Dir, which the first start creates.
@@ -131,7 +131,7 @@ func (s *Syncer) dropDeleted() {
 }
 
 // blockFiles are the files 1.blk, 2.blk, … of one stream. Messages are appended to the
-// newest; an older one changes only when the head of the stream is trimmed.
+// newest; an older one changes only in a purge.
 type blockFiles struct {
 	blockFolder
 	// rewritten is set for a stream that keeps the last message of each subject: the
@@ -373,16 +373,23 @@ func (b *blockFiles) syncStream(meta os.FileInfo, newest uint64) error {
 	return nil
 }
 
-// syncOldest syncs the stream's oldest block file and its folder, because a purge may have rewritten that file.
-func (b *blockFiles) syncOldest() error {
+// syncPurged syncs the block files that a purge may have rewritten, and their folder. A purge up to a sequence rewrites
+// only the oldest, and a journal gets no other. A purge of a subject also rewrites each block that it empties, if that
+// has tombstones of messages in earlier blocks. Without the sync, a power cut would bring those messages back.
+func (b *blockFiles) syncPurged() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	blocks, err := b.list()
 	if err != nil || len(blocks) == 0 {
 		return err
 	}
-	if err := b.handles.syncName(b.path(blocks[0])); vfs.IgnoreMissing(err) != nil {
-		return err
+	if isJournal := b.marker.file != ""; isJournal {
+		blocks = blocks[:1]
+	}
+	for _, n := range blocks {
+		if err := b.handles.syncName(b.path(n)); vfs.IgnoreMissing(err) != nil {
+			return err
+		}
 	}
 	return b.handles.syncName(b.dir)
 }
