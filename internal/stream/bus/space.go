@@ -142,10 +142,8 @@ func (s *serverSpace) poll() ([]diskspace.Limit, error) {
 func (s *serverSpace) query(ctx context.Context) ([]diskspace.Limit, error) {
 	info, err := api.LogInfo.Call(ctx, api.ToSite(s.bus.nc), api.Nothing{})
 	switch {
-	case err == nil && len(info.Limits) > 0:
-		return info.Limits, nil
 	case err == nil:
-		return legacyLimits(info), nil
+		return info.Limits, nil
 	case !rpc.IsNoResponder(err):
 		return nil, err
 	}

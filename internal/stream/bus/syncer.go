@@ -156,7 +156,7 @@ func (l *Log) CloseFront(ctx context.Context) error { return l.bus.closeFront(ct
 
 // CloseFront implements [Fronted].
 func (r *RemoteSyncer) CloseFront(ctx context.Context, stream string) error {
-	return ignoreUnsupported(r.request(ctx, api.LogSyncRequest{Stream: stream, CloseFront: true}))
+	return r.request(ctx, api.LogSyncRequest{Stream: stream, CloseFront: true})
 }
 
 // RelaxedSyncer is the [Syncer] of a node that wants nothing synced, at a server that another Tidemark process may
@@ -173,5 +173,5 @@ func (c RelaxedSyncer) CloseFront(ctx context.Context, stream string) error {
 	if rpc.IsNoResponder(err) {
 		return nil
 	}
-	return ignoreUnsupported(err)
+	return err
 }

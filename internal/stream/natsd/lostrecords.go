@@ -97,15 +97,6 @@ func (all roll) exposed(self report) []string {
 	census := all.count(self)
 	goals := all.goals(self)
 	complete := all.complete(self)
-	// A member of an old release does not report its logs, so no goal can be checked. Voting is then safe only once the
-	// other members lead all groups without this one.
-	if all.lacksLogs() {
-		if census.serves() && census.leaderless == 0 {
-			return nil
-		}
-		return self.atRisk()
-	}
-
 	isSafe := func(group string) bool {
 		ends := all.holders(self, group)
 		own, hasOwn := self.Logs[group]
@@ -133,19 +124,11 @@ func (all roll) exposed(self report) []string {
 	return slices.DeleteFunc(slices.Clone(self.atRisk()), isSafe)
 }
 
-// lacksLogs reports whether a member runs a release up to 0.3.0, which does not report its logs.
-func (all roll) lacksLogs() bool {
-	return slices.ContainsFunc(all, func(r report) bool { return r.Logs == nil })
-}
-
 // spares reports whether the other members can elect leaders without the vote of self. They must be able to do so in
 // the cluster as a whole, and in each Raft group in which self has lost records and may not vote yet.
 func (all roll) spares(self report) bool {
 	if !all.count(self).enough() {
 		return false
-	}
-	if all.lacksLogs() { // a member of an old release does not report its logs, so single groups cannot be checked
-		return true
 	}
 
 	complete := all.complete(self)

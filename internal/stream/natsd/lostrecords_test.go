@@ -35,8 +35,6 @@ func TestDecideOnLostRecords(t *testing.T) {
 	empty := func(r *report) {
 		r.Logs, r.storeStatus = jsfile.LogEnds{}, storeStatus{Empty: true, stampRecord: stampRecord{Stamp: 300}}
 	}
-	released := func(r *report) { r.Logs = nil }
-	electing := func(r *report) { r.Leaderless = 1 }
 	olderFolder := func(r *report) { r.External = 200 }
 	aims := func(index uint64) func(*report) {
 		return func(r *report) { r.goals = jsfile.LogEnds{"a": {Term: 1, Index: index}} }
@@ -74,8 +72,6 @@ func TestDecideOnLostRecords(t *testing.T) {
 		"torn, one has yet to get a log":    {roll{stopped("n1", 5, 5, tornIn("a")), stopped("n2", 6, 5, votes, emptyA), stopped("n3", 6, 5, leads)}, vote, ""},
 		"restored, all answer":              {roll{stopped("n1", 6, 5, broken), stopped("n2", 6, 5, restoring), stopped("n3", 5, 5)}, vote, ""},
 		"restored, one restarts":            {roll{stopped("n1", 6, 5, broken), stopped("n2", 6, 5, restoring)}, withhold, "start the nodes"},
-		"an earlier release elects":         {roll{stopped("n1", 6, 5, broken), stopped("n2", 0, 0, released, votes, electing), stopped("n3", 6, 5, leads)}, withhold, ""},
-		"an earlier release serves":         {roll{stopped("n1", 6, 5, broken), stopped("n2", 0, 0, released, votes), stopped("n3", 6, 5, leads)}, renew, ""},
 	} {
 		if d := c.all.decide(c.all[0]); d.step != c.step || !strings.Contains(d.advice, c.advice) || c.advice == "" && d.advice != "" {
 			t.Errorf("%s: %+v", name, d)

@@ -173,7 +173,7 @@ func TestRescueReplaysTheRaftLog(t *testing.T) {
 	}
 }
 
-// A node of an earlier release knows no eras: the servers themselves must refuse the route.
+// The servers themselves must refuse the route.
 func TestErasHaveClustersOfDifferentNames(t *testing.T) {
 	t.Parallel()
 	at, dir := clusterAddresses(t, Replicas), t.TempDir()

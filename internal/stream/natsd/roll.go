@@ -60,7 +60,7 @@ type report struct {
 	Stuck map[string]int `json:"stuck,omitempty"`
 	// Unsound is why it cannot rely on its store, although it votes.
 	Unsound string `json:"unsound,omitempty"`
-	// Logs are the ends of its Raft logs. It is nil unless they were requested, and from releases up to 0.3.0.
+	// Logs are the ends of its Raft logs. It is nil unless they were requested.
 	Logs jsfile.LogEnds `json:"logs,omitzero"`
 	storeStatus
 
@@ -70,8 +70,8 @@ type report struct {
 }
 
 // fresh reports whether a member has started without streams and has never followed a leader, so that its Raft vote
-// does not count. A member learns the list in Members only when it follows a leader. Old releases send neither that
-// list nor a stamp, and do not count as fresh.
+// does not count. A member learns the list in Members only when it follows a leader. A store of a release up to 0.2.0
+// has neither that list nor a stamp, and is not fresh.
 func (r report) fresh() bool { return r.Stamp != 0 && len(r.Members) == 0 }
 
 // tally counts the streams that one server keeps.
@@ -355,8 +355,7 @@ func (all roll) troubles() (found []api.ServerTrouble) {
 	for _, r := range all {
 		t := api.ServerTrouble{Node: r.Node, Unsound: r.Unsound}
 		if r.Withheld {
-			_, doubt := all.doubt(r) // releases up to 0.3.0 give no reason
-			t.Withheld = cmp.Or(r.Reason, doubt)
+			t.Withheld = r.Reason
 			t.Advice = r.Advice
 		} else {
 			for _, leader := range all {

@@ -302,11 +302,13 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	rollCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	lostRecords := v.currentStatus().Any()
-	reports, _ := m.callRoll(rollCtx, rollCall{Streams: inDoubt, Logs: lostRecords || inDoubt}) // the replies that did arrive count
+	call := rollCall{Streams: inDoubt, Logs: lostRecords || inDoubt}
+	reports, _ := m.callRoll(rollCtx, call) // the replies that did arrive count
 
-	// The member's own report replaces its reply, which lacks what only the member itself has.
+	// The member's own report replaces its reply, which lacks what only the member itself has. A reply without the
+	// requested logs does not count, because its member would pass for one that holds nothing.
 	self := v.report()
-	others := slices.DeleteFunc(roll(reports), func(r report) bool { return r.Node == self.Node })
+	others := slices.DeleteFunc(roll(reports), func(r report) bool { return r.Node == self.Node || (call.Logs && r.Logs == nil) })
 	all := slices.Concat(others, roll{self})
 	if ctx.Err() != nil || slices.Contains(m.removed(), self.Node) {
 		return rollInterval

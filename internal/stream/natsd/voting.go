@@ -118,7 +118,7 @@ func writeExternalStamp(cfg Config, s stamp) error {
 	return os.Rename(draft, cfg.Cluster.ExternalStamp)
 }
 
-// storeStatus is a member's report on its store. Releases up to 0.2.0 send none.
+// storeStatus is a member's report on its store.
 type storeStatus struct {
 	stampRecord
 	// External is the stamp that the file outside the data folder had at the start.
@@ -251,7 +251,6 @@ type decision struct {
 // census counts the other members that can vote.
 type census struct {
 	healthy, storing int // storing are the healthy ones that vote now
-	leaderless       int // streams of those
 	quorum           int
 	led              bool
 }
@@ -269,7 +268,6 @@ func (all roll) count(self report) census {
 		if !r.Withheld {
 			c.storing++
 		}
-		c.leaderless += r.Leaderless
 		if r.Leader {
 			c.led = true
 			members := len(r.Peers) + 1

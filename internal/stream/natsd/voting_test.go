@@ -31,7 +31,6 @@ func TestDecideOnVoting(t *testing.T) {
 	empty := func(r *report) {
 		r.storeStatus = storeStatus{Empty: true, Unproven: true, Stamp: 300}
 	}
-	released := func(r *report) { r.storeStatus = storeStatus{} }
 	wentBack := func(r *report) { r.Stamp, r.Unproven, r.Restarts = 300, false, []restart{{50, 300}} }
 	restarted := func(r *report) { r.Stamp, r.Unproven, r.Restarts = 300, false, []restart{{100, 300}} }
 	heardN2 := func(from stamp) func(*report) {
@@ -46,7 +45,6 @@ func TestDecideOnVoting(t *testing.T) {
 		"alone":                        {roll{node("n1")}, withhold, noDoubt},
 		"alone and running":            {roll{node("n1", votes)}, vote, noDoubt},
 		"two start":                    {roll{node("n1"), node("n2")}, vote, noDoubt},
-		"beside an earlier release":    {roll{node("n1"), node("n2", released)}, vote, noDoubt},
 		"empty":                        {roll{node("n1", empty), node("n2", sawN1Later)}, vote, noDoubt},
 		"another has restarted":        {roll{node("n1"), node("n2", restarted, votes)}, vote, noDoubt},
 		"older by its witness":         {roll{node("n1", witnessed), node("n3", votes)}, withhold, older},
@@ -55,7 +53,6 @@ func TestDecideOnVoting(t *testing.T) {
 		"a leader without a majority":  {roll{node("n1", witnessed), node("n3", leads)}, withhold, older},
 		"the others elect":             {roll{node("n1", witnessed), node("n2"), node("n3")}, withhold, older},
 		"the others have a leader":     {roll{node("n1", witnessed), node("n2", votes), node("n3", leads)}, renew, older},
-		"they are of an old release":   {roll{node("n1", witnessed), node("n2", released), node("n3", released, leads)}, renew, older},
 		"two are older":                {roll{node("n1"), node("n2"), node("n3", sawLater)}, renew, older},
 		"the other has gone first":     {roll{node("n1"), node("n2", empty), node("n3", sawLater)}, renew, older},
 		"the third is older still":     {roll{node("n1", witnessed), node("n2", witnessed), node("n3")}, restore, older},
