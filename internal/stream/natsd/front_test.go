@@ -4,9 +4,12 @@ import (
 	"bytes"
 	"errors"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/events"
@@ -90,5 +93,54 @@ func TestUnrecoveredRingBlocksItsStream(t *testing.T) {
 	s := start(t, cfg)
 	if s.CloseFront(t.Context(), testStream) == nil || s.cfg.rings.Settled(testStream, number) == nil {
 		t.Error("a ring counts as closed whose journal could not be synced")
+	}
+}
+
+func TestRingIsRecoveredAfterAKillInAChangeOfTheLimit(t *testing.T) {
+	tier.Medium(t)
+	t.Parallel()
+	for name, c := range map[string]struct {
+		change   func(*server.FileStreamInfo)
+		staged   bool // the change is in the new file, and has its checksum
+		replayed bool
+	}{
+		"the checksum is the old one":          {change: func(c *server.FileStreamInfo) { c.MaxBytes = 1 }, replayed: true},
+		"and the journal was created again":    {change: func(c *server.FileStreamInfo) { c.Created = c.Created.Add(-time.Hour) }, replayed: true},
+		"the server can finish the change":     {change: func(c *server.FileStreamInfo) { c.Description = "new" }, staged: true, replayed: true},
+		"the ring is that of an older journal": {change: func(c *server.FileStreamInfo) { c.Created = c.Created.Add(time.Hour) }},
+		"damage would drop the messages":       {change: func(c *server.FileStreamInfo) { c.MaxAge = 1 }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			dir, number, messages := flushedInRing(t)
+			folder := jsfile.StreamFolder(dir, testStream)
+			file := filepath.Join(folder, "meta.sum")
+			if c.staged {
+				file = filepath.Join(folder, "meta.inf")
+			}
+			old := must(os.ReadFile(file))(t)
+			err := jsfile.EditConfig(folder, c.change)
+			if c.staged {
+				err = errors.Join(err, os.Rename(file, file+".new"))
+			}
+			if err := errors.Join(err, os.WriteFile(file, old, 0o600)); err != nil {
+				t.Fatal(err)
+			}
+
+			s := start(t, config(dir))
+			if err := s.cfg.rings.Settled(testStream, number); (err == nil) != c.replayed {
+				t.Errorf("settled: %v", err)
+			}
+			if config := must(os.ReadFile(filepath.Join(folder, "meta.inf")))(t); c.staged && !bytes.Contains(config, []byte(`"description":"new"`)) {
+				t.Errorf("the change is lost: %s", config)
+			}
+			want := uint64(2)
+			if c.replayed {
+				want = uint64(len(messages))
+			}
+			if held := connect(t, s).stream.CachedInfo().State.Msgs; held != want {
+				t.Errorf("the journal has %d messages, not %d", held, want)
+			}
+		})
 	}
 }

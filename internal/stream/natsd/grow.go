@@ -324,10 +324,13 @@ func retryLogged(ctx context.Context, cfg Config, what string, try func() error)
 // checkStartable returns an error if a server with cfg would damage the store, or open only a part of it. Examples are
 // a cluster's store without cluster flags, a single server's store with cluster flags, and a store whose growth (its
 // conversion from a single server to a cluster) is unfinished. checkStartable has the side effects of
-// [jsfile.Store.Check], and marks the store as clustered if its growth is complete.
+// [jsfile.Store.Check] and [jsfile.Store.RepairConfigs], and marks the store as clustered if its growth is complete.
 func checkStartable(cfg Config) error {
 	if cfg.Cluster == nil { // a cluster's server checks its store in [newVoter] instead
 		if err := cfg.store().Check(); err != nil {
+			return err
+		}
+		if err := cfg.store().RepairConfigs(cfg.withRings().rings.LastCreated); err != nil {
 			return err
 		}
 	}

@@ -235,6 +235,21 @@ func (f *Folder) Refused() []string {
 	return names
 }
 
+// LastCreated returns the latest time of creation that a ring of a stream has recorded for it, or zero. It includes the
+// refused rings, which an operator may bring back.
+func (f *Folder) LastCreated(stream string) (created events.Instant) {
+	names := []string{stream}
+	for _, refused := range f.Refused() {
+		names = append(names, filepath.Join("..", refusedFolder, filepath.Base(refused)))
+	}
+	for _, name := range names {
+		if h, err := f.header(name); err == nil && h.Stream == stream {
+			created = max(created, h.Created)
+		}
+	}
+	return created
+}
+
 // Unsettled returns the streams whose ring file was not closed, and so may hold messages that their journal lacks. It
 // also removes half-created ring files, and the receipts (the headers that closed rings leave) of streams for which
 // exists is false. The folder must not be in use yet.

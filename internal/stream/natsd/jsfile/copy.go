@@ -1,10 +1,7 @@
 package jsfile
 
 import (
-	"encoding/hex"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -12,7 +9,6 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 )
 
@@ -133,26 +129,6 @@ func cutAfter(folder string, last uint64) error {
 		return nil
 	})
 	return errors.Join(err, vfs.IgnoreMissing(os.Remove(filepath.Join(folder, blocksFolder, indexFile))))
-}
-
-// EditConfig rewrites the configuration in a stream's folder, without a sync. C is the server's FileStreamInfo.
-func EditConfig[C any](folder string, edit func(*C)) error {
-	file := filepath.Join(folder, configFile)
-	text, err := os.ReadFile(file)
-	if err != nil {
-		return fmt.Errorf("%w; to go on without this stream, move its folder out of the store", err)
-	}
-	var info C
-	if err := json.Unmarshal(text, &info); err != nil {
-		return fault.New(fault.Corrupt,
-			"the configuration of stream %s is damaged; to go on without it, move its folder out of the store", filepath.Base(folder))
-	}
-	edit(&info)
-	if text, err = json.Marshal(info); err != nil {
-		return err
-	}
-	sum := hex.EncodeToString(checksum(filepath.Base(folder), text))
-	return errors.Join(os.WriteFile(file, text, 0o600), os.WriteFile(filepath.Join(folder, configSumFile), []byte(sum), 0o600))
 }
 
 // KeepConsumers copies the state of the durable consumers from old streams to the streams that replace them. from and

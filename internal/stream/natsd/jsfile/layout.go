@@ -27,6 +27,7 @@ const ProbeStream = "TIDEMARK_PROBE"
 const (
 	configFile      = "meta.inf"
 	configSumFile   = "meta.sum"
+	stagedSuffix    = ".new" // of a new configuration, until its checksum is written
 	consumersFolder = "obs"
 	blocksFolder    = "msgs" // with 1.blk, 2.blk, … and the index
 	blockSuffix     = ".blk"

@@ -51,6 +51,7 @@ func TestServerHasTheLayout(t *testing.T) {
 		is("streamsDir", filepath.Base(StreamsFolder(""))),
 		is("JetStreamMetaFile", configFile),
 		is("JetStreamMetaFileSum", configSumFile),
+		is("metaTmpSuffix", stagedSuffix),
 		is("consumerDir", consumersFolder),
 		is("msgDir", blocksFolder),
 		is("purgeDir", purgedFolder),
