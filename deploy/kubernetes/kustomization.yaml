@@ -20,8 +20,8 @@ images:
   - {name: csi-provisioner, newTag: v6.4.1}
   - {name: csi-resizer, newTag: v2.3.1}
   - {name: csi-snapshotter, newTag: v8.7.1}
-  - {name: csi-node-driver-registrar, newTag: v2.17.0}
-  - {name: livenessprobe, newTag: v2.19.0}
+  - {name: csi-node-driver-registrar, newTag: v2.18.1}
+  - {name: livenessprobe, newTag: v2.20.1}
 
 configMapGenerator:
   - name: tidemark
