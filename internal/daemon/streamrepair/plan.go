@@ -100,7 +100,7 @@ func (p *Plan) Execute(ctx context.Context, cfg natsd.Config) error {
 		}
 		defer b.Close()
 		for _, r := range p.refills {
-			if err := r.store(ctx, b); err != nil {
+			if err := b.Refill(ctx, r.Stream, r.first, r.messages); err != nil {
 				return err
 			}
 		}
@@ -163,7 +163,6 @@ func (s *survey) plan(begin func(*directory) (events.Mark, error), now events.In
 
 	if s.directoriesNeedRepair() {
 		rem := s.streams[events.StreamDirectories]
-		rem.compacted = rem.compacted || s.compacted() // a compacted POOLS relies on the gap in this stream
 		rem.unpack()
 		r, err := rem.refill(s.directoryFacts(p, self.UUID, now)...)
 		if err != nil {

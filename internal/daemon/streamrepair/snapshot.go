@@ -20,7 +20,7 @@ func firstNeeded(ctx context.Context, b *bus.Bus, stream string) (first uint64, 
 	switch {
 	case errors.Is(err, bus.ErrGap):
 		return 0, end, true, nil
-	case stream == events.StreamPools: // the site's identity, which readers need, is in the barrier before the snapshot
+	case stream == events.StreamPools: // the site's identity, which readers need, is repeated before the snapshot
 		return snapshot.End.Barrier, snapshot.End, false, err
 	}
 	return snapshot.End.Begun, snapshot.End, false, err
@@ -55,24 +55,24 @@ func (rem *remnant) unpack() {
 }
 
 // refillCompacted returns the repaired form of a damaged stream that has been compacted. The new stream begins after
-// the old stream's last sequence. It holds a barrier (the messages at which releases that cannot read snapshots stop),
-// a snapshot of all readable facts, and then the given facts. To its readers, that looks like an ordinary compaction.
+// the old stream's last sequence. It holds a snapshot of all readable facts, and then the given facts. In POOLS the
+// site's identity comes first. To its readers, that looks like an ordinary compaction.
 func (rem remnant) refillCompacted(facts []events.Fact) (rebuiltStream, error) {
 	r := rebuiltStream{Stream: rem.Stream, first: rem.last + 1}
 	var kept []events.KeptFact
 	for _, m := range rem.messages {
 		kept = append(kept, events.KeptFact{Sequence: m.Sequence, Data: m.Data})
 	}
-	var identity *events.SiteNumbered
+	var head []events.Fact
 	for _, fact := range facts {
 		if f, ok := fact.(*events.SiteNumbered); ok {
-			identity = f
+			identity := *f
+			identity.Compacted = true
+			head = []events.Fact{&identity}
 		}
 	}
 
-	head := events.Barrier(rem.Name, identity)
-	r.begun = r.first + uint64(len(head))
-	parts, end := events.SplitSnapshot(rem.Name, r.begun, kept)
+	parts, end := events.SplitSnapshot(rem.Name, r.first+uint64(len(head)), kept)
 	end.Barrier = r.first
 	end.At = now()
 	head = append(head, &events.StreamSnapshotBegun{Stream: rem.Name, At: end.At})
@@ -81,17 +81,4 @@ func (rem remnant) refillCompacted(facts []events.Fact) (rebuiltStream, error) {
 	}
 	err := r.add(slices.Concat(head, []events.Fact{end}, facts))
 	return r, err
-}
-
-// store creates the stream with its messages. If the stream has a snapshot and is not POOLS, store then purges one
-// message before that snapshot, as a compaction does. The gap stops the releases that cannot read snapshots; see
-// [events.GapSubject].
-func (r rebuiltStream) store(ctx context.Context, b *bus.Bus) error {
-	if err := b.Refill(ctx, r.Stream, r.first, r.messages); err != nil {
-		return err
-	}
-	if gap := events.GapSubject(r.Name); r.begun > 0 && gap != "" {
-		return b.Purge(ctx, r.Name, gap, r.begun)
-	}
-	return nil
 }

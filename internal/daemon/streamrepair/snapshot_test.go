@@ -68,7 +68,8 @@ func compactedStore(t *testing.T, facts map[string][]events.Fact) (cfg natsd.Con
 			if stream == events.StreamPools {
 				later = append(later, &events.SiteNumbered{Site: "us", Name: "east", Number: 7, Compacted: true})
 			}
-			err = errors.Join(err, must(leftWith(t, stream, 100, facts[stream]...).refillCompacted(later))(t).store(t.Context(), b))
+			r := must(leftWith(t, stream, 100, facts[stream]...).refillCompacted(later))(t)
+			err = errors.Join(err, b.Refill(t.Context(), r.Stream, r.first, r.messages))
 		}
 		return errors.Join(err, b.EnsureStreams(t.Context(), events.SiteStreams()))
 	})
@@ -91,7 +92,7 @@ func demandDamaged(t *testing.T, cfg natsd.Config, data string, want ...string) 
 	}
 }
 
-func TestCompactedStreamIsRebuiltWithItsBarrier(t *testing.T) {
+func TestCompactedStreamIsRebuiltWithASnapshot(t *testing.T) {
 	t.Parallel()
 	const stream = events.StreamDirectories
 	cfg, data := compactedStore(t, map[string][]events.Fact{
@@ -108,10 +109,6 @@ func TestCompactedStreamIsRebuiltWithItsBarrier(t *testing.T) {
 	}
 	demandDamaged(t, cfg, data)
 	withBus(t, cfg, func(b *bus.Bus) error {
-		state := must(b.State(t.Context(), stream))(t)
-		if err := b.ReadTo(t.Context(), stream, state.First, state.Last, func(bus.Message) error { return nil }); !errors.Is(err, bus.ErrGap) {
-			t.Errorf("an earlier release reads the stream: %v", err)
-		}
 		var got []events.DirectoryID
 		err := b.ReadFacts(t.Context(), stream, func(seq uint64, fact events.Fact) {
 			for _, fact := range events.Expand(seq, fact) {
@@ -141,15 +138,6 @@ func TestUnknownCopyShowsALossOnlyWithItsJournal(t *testing.T) {
 		return b.EnsureStreams(t.Context(), []events.Stream{{Name: events.JournalStream(name, id), Subjects: []string{events.TagSubject("east", id)}}})
 	})
 	demandDamaged(t, cfg, data, events.StreamDirectories)
-}
-
-func TestLostDirectoriesGetTheGapThatPoolsReliesOn(t *testing.T) {
-	t.Parallel()
-	cfg, data := compactedStore(t, nil)
-	withBus(t, cfg, func(b *bus.Bus) error { return b.RemoveLog(t.Context(), events.StreamDirectories) })
-	if plan := must(PlanRepair(t.Context(), cfg, data))(t); len(plan.refills) != 1 || plan.refills[0].begun == 0 {
-		t.Errorf("%+v", plan)
-	}
 }
 
 func TestRecordOfRequestsIsEvidence(t *testing.T) {

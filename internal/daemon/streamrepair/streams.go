@@ -111,7 +111,6 @@ type rebuiltStream struct {
 	events.Stream
 	first    uint64
 	messages []bus.Message
-	begun    uint64 // where its snapshot begins; zero if it has none
 }
 
 // add appends facts to the stream.

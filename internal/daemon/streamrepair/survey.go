@@ -292,8 +292,7 @@ func (s *survey) identity() site.Site {
 	return home
 }
 
-// compacted reports whether POOLS shows that the site has begun to compact its control streams. It then has a barrier,
-// which stops the earlier releases that cannot read snapshots.
+// compacted reports whether POOLS shows that the site has begun to compact its control streams.
 func (s *survey) compacted() bool {
 	rem := s.streams[events.StreamPools]
 	raised := rem.compacted
