@@ -55,7 +55,7 @@ services:
   nats:
     <<: *process
     # The version that Tidemark is tested with.
-    image: nats:2.15.3-alpine
+    image: nats:2.15.4-alpine
     command: ["--config", "/etc/nats/nats-server.conf"]
     environment:
       TIDEMARK_NATS_NAME: ${TIDEMARK_SITE:?the name of the site}-nats

@@ -9,7 +9,9 @@
 // has added, so then read its changes to filestore.go, raft.go, jetstream.go and jetstream_cluster.go, and ask:
 //
 //   - syncer.go, marker.go: Is an acknowledged message in its block file? Does only the newest block grow, and only the
-//     oldest change in a purge? Does a stream need another file to be opened? A mistake here loses flushed writes.
+//     oldest change in a trim? Does a stream need another file to be opened? A mistake here loses flushed writes.
+//   - config.go: In which order is a configuration replaced? Which of its fields let a start drop messages?
+//   - delete.go: Does a single server still leave the folder of a stream with a long name, and remove its configuration?
 //   - reader.go: Does a stream's block get a message only once a majority has it? A standby applies what it finds.
 //   - storecheck.go, protect.go: What does a start read, truncate or delete, and when does it trust an index?
 //   - layout.go, copy.go: Is there a new folder that is removed in the background, or a file that changes in place?
@@ -22,6 +24,6 @@
 //   - checkPurgeSpace in package bus: Does a purge still deadlock the server if a full disk takes only a part of its
 //     tombstones? Does a purge up to the start of a block still write none? The scenario trim-on-a-full-disk tries both.
 //
-// The tests also cover the private names that natsd reaches with go:linkname: five timeouts and two methods. Compare
+// The tests also cover the private names that natsd reaches with go:linkname: five timeouts and three methods. Compare
 // the signatures of those by hand, because the linker does not.
 package jsfile
