@@ -114,15 +114,15 @@ func CleanPath(path string) (string, error) {
 // ParseImage reads POOL/DIR…/IMAGE or POOL/DIR…/IMAGE@SNAPSHOT.
 func ParseImage(s string) (ImageName, error) {
 	full, snapshot, hasSnapshot := strings.Cut(s, "@")
-	cut := strings.LastIndexByte(full, '/')
-	if cut < 0 {
+	directory, image, found := strings.CutLast(full, "/")
+	if !found {
 		return ImageName{}, fmt.Errorf("%w %.100q: an image is POOL/IMAGE or POOL/DIR/IMAGE", ErrName, s)
 	}
-	dir, err := ParseDirectory(full[:cut])
+	dir, err := ParseDirectory(directory)
 	if err != nil {
 		return ImageName{}, err
 	}
-	if err := CheckName(full[cut+1:]); err != nil {
+	if err := CheckName(image); err != nil {
 		return ImageName{}, fmt.Errorf("image of %.100q: %w", s, err)
 	}
 	if hasSnapshot {
@@ -130,7 +130,7 @@ func ParseImage(s string) (ImageName, error) {
 			return ImageName{}, fmt.Errorf("snapshot of %.100q: %w", s, err)
 		}
 	}
-	return ImageName{dir, full[cut+1:], snapshot}, nil
+	return ImageName{dir, image, snapshot}, nil
 }
 
 // String returns POOL/DIR…, and POOL/ for the root directory.

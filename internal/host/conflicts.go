@@ -43,12 +43,9 @@ func ConflictName(image string, at events.Position) string {
 
 // isConflictName reports whether name has the form of a result of [ConflictName].
 func isConflictName(name string) bool {
-	i := strings.LastIndex(name, conflictInfix)
-	if i < 0 {
-		return false
-	}
-	_, err := events.ParsePosition(name[i+len(conflictInfix):])
-	return err == nil
+	_, position, found := strings.CutLast(name, conflictInfix)
+	_, err := events.ParsePosition(position)
+	return found && err == nil
 }
 
 // RefusedWrites returns the store's conflict images that hold a client's refused writes, sorted by name. An image that

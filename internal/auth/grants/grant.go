@@ -41,11 +41,11 @@ const anyPart = ""
 // user's whole grant. But a peer has a narrower grant for each directory (u.Parts), which applies to a connection whose
 // name ends in " for POOL/PATH". For a directory that is not listed there, the fallback under the key anyPart applies.
 func (u User) Of(connection string) Grant {
-	i := strings.LastIndex(connection, connectionFor)
-	if i < 0 || u.Parts == nil {
+	_, directory, found := strings.CutLast(connection, connectionFor)
+	if !found || u.Parts == nil {
 		return u.Grant
 	}
-	if part, known := u.Parts[connection[i+len(connectionFor):]]; known {
+	if part, known := u.Parts[directory]; known {
 		return part
 	}
 	return u.Parts[anyPart]

@@ -39,14 +39,14 @@ func URL(list string) string {
 // TOKEN@HOST. The secret reaches up to the last @, because a password may itself contain an @, or any other character
 // that is invalid in an address.
 func withoutPassword(address string) string {
-	at := strings.LastIndex(address, "@")
-	if at < 0 {
+	login, host, found := strings.CutLast(address, "@")
+	if !found {
 		return address
 	}
-	if user, _, password := strings.Cut(address[:at], ":"); password {
-		return user + ":" + hidden + address[at:]
+	if user, _, password := strings.Cut(login, ":"); password {
+		return user + ":" + hidden + "@" + host
 	}
-	return hidden + address[at:]
+	return hidden + "@" + host
 }
 
 // Error strips the URL from an error of package net/url or net/http.

@@ -105,7 +105,7 @@ func (e *elections) endOnReconnect(nc *nats.Conn, changes <-chan nats.Status) {
 // stream's term, the context on which requests and readers wait for a change of leader. The stream's name is the last
 // token of the subject.
 func (e *elections) onAdvisory(m *nats.Msg) {
-	stream := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:]
+	_, stream, _ := strings.CutLast(m.Subject, ".")
 	if m.Subject == events.DeletedSubject(stream) {
 		e.known.forget(stream)
 	}

@@ -37,7 +37,7 @@ func finishDeletions(srv *server.Server, cfg Config) error {
 	}
 	// JetStream's own subscription has a wildcard at an earlier token, so it has got the request before this one.
 	finish := func(_, _ unsafe.Pointer, _ *server.Account, subject, _ string, _ []byte) {
-		stream := subject[strings.LastIndexByte(subject, '.')+1:]
+		_, stream, _ := strings.CutLast(subject, ".")
 		if !jsfile.OutlivesDeletion(stream) || events.CheckName(stream) != nil {
 			return
 		}

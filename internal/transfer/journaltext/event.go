@@ -91,10 +91,9 @@ const (
 // snake case. how says whether data are shown in full, or only by their first bytes.
 func (o *object) addEvent(e events.Event, how detail) {
 	o.add("kind", Kind(e))
-	v := reflect.ValueOf(e)
-	for i := range v.NumField() {
-		name := snake(v.Type().Field(i).Name)
-		switch field := v.Field(i).Interface().(type) {
+	for declared, value := range reflect.ValueOf(e).Fields() {
+		name := snake(declared.Name)
+		switch field := value.Interface().(type) {
 		case []byte:
 			if name == "data" {
 				o.add("length", len(field))
@@ -109,7 +108,7 @@ func (o *object) addEvent(e events.Event, how detail) {
 			inner.addEvent(field, how)
 			o.add(name, inner)
 		default:
-			if list := v.Field(i); list.Kind() == reflect.Slice && list.IsNil() {
+			if value.Kind() == reflect.Slice && value.IsNil() {
 				// Write a nil list as [], because the parser takes null for a missing member.
 				field = []any{}
 			}
@@ -168,9 +167,8 @@ func (f fields) takeEvent(allowed []events.Event) (events.Event, error) {
 // takeFields fills v, a settable struct of an event's type, from the JSON object, and returns the event. Each field is
 // read from the member that has the field's name in snake case, and that member is removed from f.
 func (f fields) takeFields(v reflect.Value) (events.Event, error) {
-	for i := range v.NumField() {
-		name := snake(v.Type().Field(i).Name)
-		field := v.Field(i)
+	for declared, field := range v.Fields() {
+		name := snake(declared.Name)
 		if field.Kind() == reflect.Interface { // the intent of an operation
 			inner, err := f.takeIntent(name)
 			if err != nil {

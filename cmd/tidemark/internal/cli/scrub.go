@@ -95,16 +95,16 @@ func parseTrust(trusted, within string) (trust *api.ScrubTrust, _ error) {
 	}
 
 	// The form is IMAGE:FIRST-LAST.
-	colon := strings.LastIndex(within, ":")
-	first, last, _ := strings.Cut(within[colon+1:], "-")
+	image, span, _ := strings.CutLast(within, ":")
+	first, last, _ := strings.Cut(span, "-")
 	var firstErr, lastErr error
 	trust.First, firstErr = strconv.ParseUint(first, 10, 64)
 	trust.Last, lastErr = strconv.ParseUint(last, 10, 64)
 	validRange := firstErr == nil && lastErr == nil && trust.First <= trust.Last
-	if colon < 1 || !validRange {
+	if image == "" || !validRange {
 		return nil, fault.New(fault.Usage, "--range %q: write it like disk0:20480-24575", within)
 	}
-	trust.Image = within[:colon]
+	trust.Image = image
 	return trust, nil
 }
 
