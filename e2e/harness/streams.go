@@ -2,7 +2,6 @@ package harness
 
 import (
 	"encoding/json"
-	"strings"
 	"testing"
 
 	"github.com/nats-io/nats.go"
@@ -41,13 +40,12 @@ func Pad(t *testing.T, js jetstream.JetStream, fact events.Fact) {
 // IdleFact returns a fact of DIRECTORIES that has no effect.
 func IdleFact() events.Fact { return &events.DirectoryConfigured{Directory: "none", Pool: "none"} }
 
-// AwaitCompacted waits until a site has ended its first compaction, which purges the first messages of POOLS and DIRECTORIES.
+// AwaitCompacted waits until POOLS and DIRECTORIES have a snapshot.
 func (s *Site) AwaitCompacted() {
 	s.T.Helper()
 	for _, stream := range []string{events.StreamPools, events.StreamDirectories} {
 		Await(s.T, WaitTimeout, s.Name+" has compacted "+stream, func() error {
-			first, _, _ := strings.Cut(s.Run("events", "--stream", stream).Stdout, "\n")
-			return Unless(first != "" && DecodeLine(s.T, first).Sequence > 1, "%s", s.LastWords())
+			return Unless(Contains(s.Run("events", "--stream", stream).Stdout, `"snapshot":true`), "%s", s.LastWords())
 		})
 	}
 }
