@@ -147,11 +147,13 @@ type AcquireAcknowledged struct {
 // ReleaseAcknowledged is a node's answer to a release.
 type ReleaseAcknowledged struct {
 	Assignment
-	Code     string  `json:"code,omitempty"`
-	Message  string  `json:"message,omitempty"`
-	Quiesced bool    `json:"quiesced"` // all activity on the directory has stopped
-	Mark     Mark    `json:"mark"`     // the mark at which the node released it
-	At       Instant `json:"at"`
+	Code    string `json:"code,omitempty"`
+	Message string `json:"message,omitempty"`
+	// Diagnosis is as in [AcquireAcknowledged].
+	Diagnosis string  `json:"diagnosis,omitempty"`
+	Quiesced  bool    `json:"quiesced"` // all activity on the directory has stopped
+	Mark      Mark    `json:"mark"`     // the mark at which the node released it
+	At        Instant `json:"at"`
 }
 
 func (*AcquireRequested) Kind() string    { return "acquire_requested" }

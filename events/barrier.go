@@ -8,25 +8,6 @@ type BarrierRaised struct {
 	Gap bool `json:"gap,omitempty"`
 }
 
-// Barrier returns the facts to store directly before the snapshot of a rebuilt control stream. Only POOLS needs the
-// identity.
-func Barrier(stream string, identity *SiteNumbered) []Fact {
-	if stream != StreamPools {
-		return []Fact{&BarrierRaised{Stream: stream}, &BarrierRaised{Stream: stream, Gap: true}}
-	}
-	compacted := *identity
-	compacted.Compacted = true
-	return []Fact{&compacted}
-}
-
-// GapSubject returns the subject of the fact of a stream's [Barrier] that is to be purged, or "" for POOLS.
-func GapSubject(stream string) string {
-	if stream == StreamPools {
-		return ""
-	}
-	return (&BarrierRaised{Stream: stream, Gap: true}).Subject()
-}
-
 func (*BarrierRaised) Kind() string { return "upgrade_tidemark_to_read_this_stream" }
 
 // Subject returns a subject that the stream f.Stream stores. The subject cannot clash with that of another fact,

@@ -18,4 +18,6 @@ const (
 	LevelPasses Level = 1
 	// LevelQemuReports takes a gateway's report that the qemus of guests can use its TCP listener.
 	LevelQemuReports Level = 1
+	// LevelCommands takes the commands that an answer quotes as values.
+	LevelCommands Level = 1
 )

@@ -188,7 +188,7 @@ func TestBucketThatHangsDelaysNothing(t *testing.T) {
 	s.WriteNoise(seeded.Rand(t), "vms/db/disk0", 0, 1<<20)
 	s.Must("snap", "create", "vms/db@meanwhile")
 	s.Must("image", "resize", "vms/db/disk0", "--size", "8MiB")
-	if job := harness.Query[api.Job](s, "job", "info", "vms/db"); job.Ending != "" && !harness.Contains(job.Error, "has not answered") {
+	if job := harness.Query[api.Job](s, "job", "info", "vms/db"); job.Ending != "" && !harness.Contains(job.Error.String(), "has not answered") {
 		t.Errorf("%+v", job)
 	}
 	s.Terminate()

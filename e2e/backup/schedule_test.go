@@ -26,7 +26,7 @@ func TestScheduleWaitsForTheHolderOfALease(t *testing.T) {
 		})
 		return s
 	}
-	if s := listed("it is overdue", func(s api.Schedule) bool { return s.Overdue }); s.Snapshots > 0 || !harness.Contains(s.Error, "client evict") {
+	if s := listed("it is overdue", func(s api.Schedule) bool { return s.Overdue }); s.Snapshots > 0 || !harness.Contains(s.Error.String(), "client evict") {
 		t.Errorf("%+v", s)
 	}
 	r.Wire.Heal()

@@ -105,7 +105,7 @@ func (o *observer) adviceFor(name condition.Name, subject string) (string, error
 	}
 	status, err := harness.Try[struct{ Attention []overview.Attention }](o.at, "status")
 	a, found := lists.Find(status.Attention, func(a overview.Attention) bool { return a.Condition == name && a.What == subject })
-	return a.Do, errors.Join(err, harness.Unless(found, "%+v", status.Attention))
+	return a.Do.String(), errors.Join(err, harness.Unless(found, "%+v", status.Attention))
 }
 
 // look runs a command that changes nothing. It may fail with what it finds, such as a dead site, but not with its words.

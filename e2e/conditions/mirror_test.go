@@ -35,7 +35,7 @@ func (o *observer) followAdvice(name condition.Name, subject, words string) {
 	o.await("status advises "+words+" for "+string(name), func() error {
 		status, err := harness.Try[struct{ Attention []overview.Attention }](o.at, "status")
 		for _, a := range status.Attention {
-			choices := strings.Split(a.Do, hints.Or)
+			choices := strings.Split(a.Do.String(), hints.Or)
 			i := slices.IndexFunc(choices, func(choice string) bool { return harness.Contains(choice, words) })
 			if a.Condition == name && a.What == subject && i >= 0 {
 				_, command, _ = strings.Cut(choices[i], "tidemark --nats-url ")

@@ -23,8 +23,8 @@ func (o *observer) folderOf(name condition.Name) string {
 	o.t.Helper()
 	attention := harness.Query[struct{ Attention []overview.Attention }](o.at, "status").Attention
 	for _, a := range attention {
-		if at := strings.Index(a.Message, os.TempDir()); a.Condition == name && at >= 0 {
-			return a.Message[at:]
+		if at := strings.Index(a.Message.String(), os.TempDir()); a.Condition == name && at >= 0 {
+			return a.Message.String()[at:]
 		}
 	}
 	o.t.Fatalf("status names no folder for %s: %+v", name, attention)

@@ -116,7 +116,7 @@ func (s *sweptSite) followStatus() (err error) {
 		if a.Condition.Row().Rank == condition.Noted {
 			continue
 		}
-		message := a.What + ": " + a.Message + ": " + a.Do
+		message := a.What + ": " + a.Message.String() + ": " + a.Do.String()
 		named := slices.IndexFunc(s.Nodes, func(n *harness.Site) bool { return harness.Contains(message, "node "+n.Node()) })
 		s.follow(message, s.Nodes[max(named, 0)])
 		err = errors.Join(err, errors.New(message))

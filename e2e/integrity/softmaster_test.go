@@ -44,7 +44,7 @@ func TestSoftMaster(t *testing.T) {
 	harness.Await(t, harness.WaitTimeout, "status tells of the writes", func() error {
 		all, err := harness.Try[struct{ Attention []overview.Attention }](soft, "status")
 		return harness.Unless(slices.ContainsFunc(all.Attention, func(a overview.Attention) bool {
-			return a.What == harness.ClusterDirectory && strings.Contains(a.Message, "cannot deliver")
+			return a.What == harness.ClusterDirectory && strings.Contains(a.Message.String(), "cannot deliver")
 		}), "%+v, %v", all, err)
 	})
 	c.Start(owner, third)

@@ -22,9 +22,11 @@ import (
 	"tidemark/internal/auth/invite"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/textfile"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
@@ -67,7 +69,7 @@ func (c *Client) Invite(ctx context.Context, role, name string, deliver func(Inv
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.cfg.Timeouts.Settle)
 	defer cancel()
 	if otherErr := api.AccessRevoke.Do(ctx, c, api.RevokeRequest{Name: reply.Name}); otherErr != nil {
-		return fmt.Errorf("%w; remove the unused key with `tidemark access revoke %s`", err, reply.Name)
+		return prose.Errorf("%w; remove the unused key with `%s`", err, hints.Command("access", "revoke", reply.Name))
 	}
 	return fmt.Errorf("%w; the key %s was revoked", err, reply.Name)
 }

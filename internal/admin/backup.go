@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
@@ -35,7 +36,7 @@ func (c *Client) Repo(name string) api.Target {
 		why := hints.AddRepository(name)
 		for _, n := range loaded {
 			if problem := cmp.Or(n.Problems[name], n.Problems[""]); problem != "" {
-				why = "at node " + n.Node + ", " + problem
+				why = prose.Sprintf("at node %s, %s", n.Node, problem)
 			}
 		}
 		return fault.New(fault.NotFound, "%w %.80q: %s", errNoRepo, name, why)

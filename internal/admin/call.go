@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
@@ -170,7 +171,7 @@ func (c *Client) hostError(ctx context.Context, d api.Directory, request api.Dec
 		if statusErr == nil {
 			why := errOpening
 			if status.Error != "" {
-				why = errors.New(status.Error)
+				why = prose.Errorf("%s", status.Error)
 			}
 			return rpc.NoResponder(fault.New(fault.NotReady, "directory %s is not served now, its state is %s: %w", d.Name, status.State, why))
 		}

@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 )
 
@@ -27,9 +28,9 @@ type CarrySource struct {
 
 // Chore is something that is left for the operator.
 type Chore struct {
-	Text string `json:"text"`
+	Text prose.Text `json:"text"`
 	// Command is for the site that becomes primary. It may be empty.
-	Command string `json:"command,omitempty"`
+	Command prose.Text `json:"command,omitempty"`
 }
 
 // Carry is what a site needs so that directories which move to it stay protected.

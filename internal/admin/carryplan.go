@@ -1,12 +1,12 @@
 package admin
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 
 	"tidemark/events"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -46,7 +46,7 @@ func treeOf(s api.Schedule) Scope {
 
 func ruleName(s api.Schedule) string { return "schedule " + s.Name + " of " + s.Tree }
 
-func createCommand(s api.Schedule, more ...string) string {
+func createCommand(s api.Schedule, more ...string) prose.Text {
 	words := slices.Concat([]string{"schedule", "create", s.Tree, s.Name}, schedule.Flags(s.ScheduleSettings), more)
 	return hints.Command(words...)
 }
@@ -70,8 +70,8 @@ func settingsText(s api.Schedule) string {
 
 // leave adds a task that the operator has to do by hand to p.Left. command is the command for that task, and may be
 // empty.
-func (p *Carry) leave(command, format string, args ...any) {
-	p.Left = append(p.Left, Chore{Text: fmt.Sprintf(format, args...), Command: command})
+func (p *Carry) leave(command prose.Text, format string, args ...any) {
+	p.Left = append(p.Left, Chore{Text: prose.Sprintf(format, args...), Command: command})
 }
 
 // arriving returns the schedules that the moving directories have in their journals, and so bring to this site. If the

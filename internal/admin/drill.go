@@ -6,11 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -52,8 +52,8 @@ func (c *Client) CloneForDrill(ctx context.Context, plan string, source api.Dire
 	request := api.DrillCloneRequest{Plan: plan, Source: source.ID, At: point, Vault: vault}
 	clone.Directory, err = api.DrillClone.Call(ctx, c.Retry().To(c), request)
 	for err == nil && clone.State != overview.Mapped {
-		if why := cmp.Or(clone.Error, clone.Reason); why != "" {
-			return clone, fmt.Errorf("the clone of %s cannot be built: %s", source.Name, strings.TrimPrefix(why, "directory "+clone.Name+": "))
+		if why := cmp.Or(clone.ShortError(), prose.Plain(clone.Reason)); why != "" {
+			return clone, prose.Errorf("the clone of %s cannot be built: %s", source.Name, why)
 		}
 		if !wait.Sleep(ctx, RetryDelay) {
 			return clone, fmt.Errorf("the clone of %s is still being built: %w", source.Name, ctx.Err())

@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 )
 
 // PromoteReplacing promotes a directory by force, and records in the journal that the former primary is replaced, so
@@ -36,8 +37,8 @@ func (c *Client) promote(ctx context.Context, r api.Promote) (api.Directory, err
 		return d, err
 	case !r.Force, r.Replace:
 		return d, fault.New(fault.Busy,
-			"site %s has replaced this site as the primary of %s: `tidemark failback %s` brings it back with what was written there, and `mirror promote --force` goes on without that",
-			replaced.By, primary.Name, primary.Name)
+			"site %s has replaced this site as the primary of %s: `%s` brings it back with what was written there, and `mirror promote --force` goes on without that",
+			replaced.By, primary.Name, hints.Command("failback", primary.Name))
 	}
 	return primary, c.overrule(ctx, primary)
 }

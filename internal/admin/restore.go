@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
@@ -41,7 +42,7 @@ type DirectoryRestore struct {
 	Directory string           `json:"directory"`
 	Backup    api.ChosenBackup `json:"backup"`
 	State     RestoreState     `json:"state"`
-	Error     string           `json:"error,omitempty"`
+	Error     prose.Text       `json:"error,omitempty"`
 	Code      fault.Code       `json:"code,omitempty"`
 
 	name events.DirectoryName
@@ -70,7 +71,7 @@ type RestoreOptions struct {
 type Restore struct {
 	Directories []*DirectoryRestore `json:"directories"`
 	// Schedules are the commands that create the schedules which the directories had.
-	Schedules []string      `json:"schedules"`
+	Schedules []prose.Text  `json:"schedules"`
 	Warnings  []string      `json:"warnings,omitempty"`
 	LeftOut   []api.LeftOut `json:"left_out,omitempty"`
 
@@ -87,7 +88,7 @@ func (c *Client) PlanRestore(ctx context.Context, o RestoreOptions) (*Restore, e
 		return nil, err
 	}
 
-	r := &Restore{Schedules: []string{}, Warnings: chosen.Warnings, LeftOut: chosen.LeftOut, site: c, options: o}
+	r := &Restore{Schedules: []prose.Text{}, Warnings: chosen.Warnings, LeftOut: chosen.LeftOut, site: c, options: o}
 	for _, b := range chosen.Backups {
 		name, err := ParseDirectory(b.Directory)
 		if err != nil {
@@ -175,12 +176,12 @@ func (r *Restore) Start(ctx context.Context) error {
 // found damaged is refused only in a dry run. A real run tries it, because its lost objects may have been put back
 // since.
 func (d *DirectoryRestore) refusal(o RestoreOptions) error {
-	orSalvage := func(id string) string {
+	orSalvage := func(id string) prose.Text {
 		if id == "" {
 			return ""
 		}
 		salvage := hints.Command("backup", "restore", id, d.Directory, "--salvage", "--repo", o.Repo)
-		return fmt.Sprintf(", or restore all that is readable with `%s`", salvage)
+		return prose.Sprintf(", or restore all that is readable with `%s`", salvage)
 	}
 	switch b := d.Backup; {
 	case b.Gap != "" && !o.SkipDamaged:
@@ -312,7 +313,7 @@ func (r *Restore) each(ctx context.Context, state RestoreState, step func(contex
 			}
 			if err != nil {
 				d.State = RestoreFailed
-				d.Error = err.Error()
+				d.Error = prose.Of(err)
 				d.Code = fault.CodeOf(err)
 			}
 			return nil

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 )
@@ -133,11 +134,11 @@ func (c *Client) FindMoment(
 	list := hints.Command("mirror", "retained", d.Name)
 	switch {
 	case err != nil:
-		return api.ResolvedPoint{}, api.VaultID{}, fmt.Errorf("%w; `%s` lists them", err, list)
+		return api.ResolvedPoint{}, api.VaultID{}, prose.Errorf("%w; `%s` lists them", err, list)
 	case p == nil:
 		found, none, err := inHistory()
 		if fault.CodeOf(err) == fault.NotFound {
-			err = fmt.Errorf("%w; nor is it among the points that `%s` lists", err, list)
+			err = prose.Errorf("%w; nor is it among the points that `%s` lists", err, list)
 		}
 		return found, none, err
 	case p.Restoring:

@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
@@ -197,8 +198,8 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 
 // Impact is what a demotion would do.
 type Impact struct {
-	Notes       []string // on the clients that it cuts off, and on NoSuccessor
-	NoSuccessor bool     // no other site could promote the directory
+	Notes       []prose.Text // on the clients that it cuts off, and on NoSuccessor
+	NoSuccessor bool         // no other site could promote the directory
 }
 
 // DemotionImpact returns what the demotion of a primary would do: which clients it would cut off, and whether no other
@@ -219,10 +220,10 @@ func (c *Client) DemotionImpact(ctx context.Context, d api.Directory) (impact Im
 	}
 	if len(direct) > 0 {
 		impact.Notes = append(impact.Notes,
-			"attached NBD clients are disconnected, and a mounted file system gets I/O errors: "+overview.Some(direct, sessionsShown))
+			prose.Sprintf("attached NBD clients are disconnected, and a mounted file system gets I/O errors: %s", overview.Some(direct, sessionsShown)))
 	}
 	if len(gateways) > 0 {
-		impact.Notes = append(impact.Notes, "gateways wait until a site that they know is promoted: "+overview.Some(gateways, sessionsShown))
+		impact.Notes = append(impact.Notes, prose.Sprintf("gateways wait until a site that they know is promoted: %s", overview.Some(gateways, sessionsShown)))
 	}
 
 	status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
@@ -427,7 +428,7 @@ func (c *Client) CheckOldCopies(ctx context.Context, d api.Directory) {
 		oldCopy := &api.OldCopyRequest{ID: d.ID, Pool: d.Pool, Path: d.Path}
 		r, err := api.HostReport.At(old.Node, events.ServiceReplayer).Call(ctx, api.ToSite(b.Conn()), api.ReportRequest{OldCopy: oldCopy})
 		if err != nil {
-			r.Needed = "whether it is needed is not known: " + err.Error()
+			r.Needed = prose.Sprintf("whether it is needed is not known: %s", err)
 		}
 		d.OldCopies[i].Needed = r.Needed
 	}

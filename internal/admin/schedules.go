@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 
 	"golang.org/x/sync/errgroup"
@@ -11,13 +10,14 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 )
 
 // Schedules lists the schedules within a scope: those that apply to whole trees of directories, and those of each
 // directory. unknown has a message for each tree list or directory whose schedules could not be read.
-func (c *Client) Schedules(ctx context.Context, s Scope) (all []api.Schedule, unknown []string, err error) {
+func (c *Client) Schedules(ctx context.Context, s Scope) (all []api.Schedule, unknown []prose.Text, err error) {
 	dirs, err := c.DirectoriesIn(ctx, s)
 	if err != nil {
 		return nil, nil, err
@@ -31,7 +31,7 @@ func (c *Client) Schedules(ctx context.Context, s Scope) (all []api.Schedule, un
 	}
 
 	if all, err = api.TreeScheduleList.Call(ctx, c, api.Nothing{}); err != nil {
-		unknown = append(unknown, "the schedules of trees are not listed: "+err.Error())
+		unknown = append(unknown, prose.Sprintf("the schedules of trees are not listed: %s", err))
 	}
 	all = slices.DeleteFunc(all, func(one api.Schedule) bool {
 		tree, _ := ParseScope(cmp.Or(one.Tree, one.Directory)) // policy has checked it
@@ -46,7 +46,7 @@ func (c *Client) Schedules(ctx context.Context, s Scope) (all []api.Schedule, un
 		})
 		all = append(all, more...)
 		if err != nil {
-			unknown = append(unknown, fmt.Sprintf("the schedules of %s are not listed: %v", a.Directory.Name, err))
+			unknown = append(unknown, prose.Sprintf("the schedules of %s are not listed: %v", a.Directory.Name, err))
 		}
 	}
 	return all, unknown, nil
@@ -109,10 +109,10 @@ func (c *Client) AwaitBackupOnly(ctx context.Context, directory events.Directory
 // AwaitTreeSchedule waits briefly until a change of a schedule for a tree of directories has reached the tree's primary
 // directories. want has the new settings of the named schedule, and is nil if the schedule was removed. It returns a
 // warning for each directory that has not applied the change in time, or has a problem with the schedule.
-func (c *Client) AwaitTreeSchedule(ctx context.Context, tree Scope, name string, want *events.ScheduleSettings) (warnings []string) {
+func (c *Client) AwaitTreeSchedule(ctx context.Context, tree Scope, name string, want *events.ScheduleSettings) (warnings []prose.Text) {
 	pending, err := c.primariesIn(ctx, tree)
 	if err != nil {
-		return []string{"its directories could not be checked: " + err.Error()}
+		return []prose.Text{prose.Sprintf("its directories could not be checked: %s", err)}
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
 	defer cancel()
@@ -129,7 +129,7 @@ func (c *Client) AwaitTreeSchedule(ctx context.Context, tree Scope, name string,
 					why[a.Directory.ID] = ": " + err.Error()
 				}
 			} else if warning != "" {
-				warnings = append(warnings, a.Directory.Name+": "+warning)
+				warnings = append(warnings, prose.Sprintf("%s: %s", a.Directory.Name, warning))
 			}
 		}
 		if len(pending) == 0 || !wait.Sleep(ctx, RetryDelay) {
@@ -137,7 +137,7 @@ func (c *Client) AwaitTreeSchedule(ctx context.Context, tree Scope, name string,
 		}
 	}
 	for _, d := range pending {
-		warnings = append(warnings, d.Name+" has not followed yet"+why[d.ID])
+		warnings = append(warnings, prose.Sprintf("%s has not followed yet%s", d.Name, why[d.ID]))
 	}
 	return warnings
 }
@@ -145,7 +145,7 @@ func (c *Client) AwaitTreeSchedule(ctx context.Context, tree Scope, name string,
 // followsTree reports whether a directory has processed a change of the named schedule of a tree that contains it. all
 // has the directory's schedules. want has the new settings, and is nil if the schedule was removed. warning says what
 // is unexpected about the outcome, for example that the schedule fails or that another schedule takes precedence.
-func followsTree(all []api.Schedule, tree Scope, name string, want *events.ScheduleSettings) (done bool, warning string) {
+func followsTree(all []api.Schedule, tree Scope, name string, want *events.ScheduleSettings) (done bool, warning prose.Text) {
 	has := findSchedule(all, name, false)
 	if has.LastBackup != nil && has.LastBackup.Error != "" {
 		has.Error = cmp.Or(has.Error, "its backups fail: "+has.LastBackup.Error)
@@ -156,7 +156,7 @@ func followsTree(all []api.Schedule, tree Scope, name string, want *events.Sched
 	case want == nil:
 		return has.Tree != tree.String(), ""
 	case !tree.Yields(has):
-		return true, "the schedule of that name of " + cmp.Or(has.Tree, "the directory itself") + " prevails"
+		return true, prose.Sprintf("the schedule of that name of %s prevails", cmp.Or(has.Tree, "the directory itself"))
 	}
 	applied := has.Tree == tree.String() && has.ScheduleSettings == *want
 	// An overdue schedule ends the wait too, and its error becomes the warning.

@@ -79,6 +79,7 @@ func (l *link) runConn(ctx context.Context) error {
 		}
 	}(l.route.channel)
 
+	l.ownerSite.Store(l.sites[l.route.site])
 	if err := l.resume(conn, reply); err != nil {
 		return err
 	}
@@ -228,6 +229,14 @@ func (l *link) attach(
 		return err
 	})
 	return conn, reply, err
+}
+
+// ownerSiteName returns the name of the site at which the link has last attached, or "".
+func (l *link) ownerSiteName() string {
+	if s := l.ownerSite.Load(); s != nil {
+		return s.pin.Site().Name
+	}
+	return ""
 }
 
 // reconcile compares the owner's reply to an attach with what the client has written. At a gateway, it records a loss

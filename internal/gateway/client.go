@@ -31,6 +31,7 @@ import (
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
 	"tidemark/internal/proto/deviceproto"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/transport"
 )
 
@@ -238,7 +239,9 @@ func (c *Client) resumeLinks() error {
 // set the link's fields first. The link then takes back the images that s records as mapped to block devices or as
 // being written by guests. The caller holds c.mu.
 func (c *Client) startLink(s linkState, prepare func(*link)) *link {
-	l := &link{clientEnv: &c.clientEnv, ended: make(chan struct{}), state: s, holds: map[clienttable.Subject]*hold{}}
+	env := c.clientEnv
+	l := &link{clientEnv: &env, ended: make(chan struct{}), state: s, holds: map[clienttable.Subject]*hold{}}
+	l.logger = hints.LogAt(c.logger, l.ownerSiteName)
 	l.next = 1
 	l.reserved = map[events.ImageID]*reservation{}
 	// The hour is only a placeholder. The cache resets the timer when it needs a later call of pump.

@@ -83,7 +83,7 @@ func (c *Client) Sites() (all []SiteStatus) {
 // site is the NATS connection to one site.
 type site struct {
 	Site
-	pin     *bus.Pin // only maintain uses it
+	pin     *bus.Pin // maintain sets it before its first connection
 	logger  *slog.Logger
 	changed *wait.Signal // notified when an attempt ends differently from the last
 	conn    atomic.Pointer[nats.Conn]

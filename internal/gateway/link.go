@@ -67,6 +67,8 @@ type link struct {
 	// wanted is the image for which the link was started. It decides between directories of one name.
 	wanted          deviceproto.Wanted
 	namesakesLogged sync.Once
+	// ownerSite is that of the last attach. The commands in the link's log name it.
+	ownerSite atomic.Pointer[site]
 
 	mu        sync.Mutex
 	callbacks []func() // run by unlock

@@ -39,7 +39,7 @@ func (s *site) resolve(ctx context.Context, nc *nats.Conn, name events.Directory
 	// The policy service that has refused lacks a quorum, so its state may be outdated. The majority of the nodes may
 	// have created the directory meanwhile.
 	case api.IsStale(err):
-		return "", fault.New(fault.NoQuorum, "%s", err.Error())
+		return "", fault.New(fault.NoQuorum, "%s", err)
 	case err == nil && d.Role != events.Master:
 		return "", fault.New(fault.NotPrimary, "%s is not primary at %s", name, redact.URL(s.URL))
 	}

@@ -15,6 +15,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
@@ -151,7 +152,7 @@ func (env *clientEnv) historiesFile(name events.DirectoryName) string {
 	return filepath.Join(env.data, "histories", fmt.Sprintf("%x.json", sha256.Sum256([]byte(name.String()))))
 }
 
-func (env *clientEnv) forgetCommand(name events.DirectoryName) string {
+func (env *clientEnv) forgetCommand(name events.DirectoryName) prose.Text {
 	return hints.Command("gateway", "forget", name.String(), "--data", env.data)
 }
 

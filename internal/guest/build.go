@@ -13,11 +13,11 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/device"
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/record"
-	"tidemark/internal/proto/hints"
 )
 
 // label returns the label that the guest gets at this host.
@@ -252,7 +252,7 @@ func (s *starter) networks(ctx context.Context, d *definition.Definition) (map[s
 		case to.Kind != "": // the options have chosen the kind
 		case isVirtual && !network.Active && !s.lenient:
 			return nil, fault.New(fault.NotReady, "the network %q of the host %s is not started: run `%s` there",
-				to.Name, s.result.Host, hints.Words("virsh", "net-start", to.Name))
+				to.Name, s.result.Host, prose.Words("virsh", "net-start", to.Name))
 		case isVirtual:
 			to.Kind = definition.Virtual
 		case wantsBridge && mayHaveDevice:

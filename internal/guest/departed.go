@@ -3,11 +3,11 @@ package guest
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/record"
 	"tidemark/internal/proto/api"
@@ -39,8 +39,8 @@ func (d domain) departure() api.Departure {
 }
 
 // DepartureAdvice says what to do about a guest that has left protection.
-func DepartureAdvice(domain, directory string, how api.Departure) string {
-	return fmt.Sprintf("%s was %s, and is no longer protected: at its host, `%s` puts it back on its disks, and `%s` gives them up",
+func DepartureAdvice(domain, directory string, how api.Departure) prose.Text {
+	return prose.Sprintf("%s was %s, and is no longer protected: at its host, `%s` puts it back on its disks, and `%s` gives them up",
 		domain, how, hints.Command("guest", "start", directory), hints.Command("guest", "retire", directory))
 }
 
@@ -59,7 +59,7 @@ func syncDeparted(ctx context.Context, site Site, host Host, names []string, dom
 	}
 	guests, err := site.List(ctx)
 	if err != nil {
-		text := "look for the guests that this host no longer has: " + err.Error()
+		text := prose.Sprintf("look for the guests that this host no longer has: %s", err)
 		return []Synced{{Domain: "-", Directory: "-", Outcome: Failed, Error: text}}
 	}
 	for _, g := range guests {
@@ -67,7 +67,7 @@ func syncDeparted(ctx context.Context, site Site, host Host, names []string, dom
 			continue
 		}
 		if err := noteDeparture(ctx, site, host, g.name); err != nil {
-			all = append(all, Synced{Domain: g.Name, Directory: g.Directory, Outcome: Failed, Error: err.Error()})
+			all = append(all, Synced{Domain: g.Name, Directory: g.Directory, Outcome: Failed, Error: prose.Of(err)})
 		}
 	}
 	return all
@@ -111,7 +111,7 @@ func noteDeparture(ctx context.Context, site Site, host Host, name events.Direct
 	if err != nil {
 		return fault.Ignore(fault.NotPrimary, err)
 	}
-	return errors.New(DepartureAdvice(r.Name, name.String(), d.departure()))
+	return prose.Errorf("%s", DepartureAdvice(r.Name, name.String(), d.departure()))
 }
 
 // redefined returns the guest's domain among the host's domains, if that domain was redefined without Tidemark's label
@@ -166,7 +166,7 @@ func Retire(ctx context.Context, site Site, host Host, name events.DirectoryName
 		disks := slices.Concat(d.disks(d.label()), live.disks(d.label()))
 		if slices.ContainsFunc(disks, hasImage) {
 			return fault.New(fault.Busy, "%s still uses %s: shut it down and run `%s`, or move it to files with `guest release`",
-				d.Name, name, hints.Words("virsh", "undefine", "--nvram", d.Name))
+				d.Name, name, prose.Words("virsh", "undefine", "--nvram", d.Name))
 		}
 		if err := CheckOverlays(ctx, d.handle); err != nil {
 			return err

@@ -89,7 +89,7 @@ func TestAutostartThatIsRefusedAfterARollbackIsACondition(t *testing.T) {
 		d, err := parseDomain(a.xml)
 		a.must(err)
 		found := (&repeater{hook: *a.hook()}).round(t.Context(), Host{}, []watched{{domain: d, live: d}})
-		if len(found) != 1 || found[0].Kind != condition.GuestNotStarted || !strings.Contains(found[0].Detail, detail) {
+		if len(found) != 1 || found[0].Kind != condition.GuestNotStarted || !strings.Contains(found[0].Detail.String(), detail) {
 			t.Fatalf("%s: %+v", operation, found)
 		}
 		p, err := loadPermits(t.Context(), a.files, webUUID)

@@ -7,9 +7,9 @@ import (
 	"os"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/device"
-	"tidemark/internal/proto/hints"
 )
 
 // MoveHelperPrefix and a stopped guest's UUID name the domain that is copying one of its disks.
@@ -45,7 +45,7 @@ func (h *hook) prepareWithDisks(ctx context.Context) error {
 	}
 	if helper := MoveHelperPrefix + h.domain.UUID; h.files.exists("/run/libvirt/qemu/" + helper + ".pid") {
 		return fault.New(fault.Busy, "a disk of %s is being copied: wait for `guest protect` or `guest release`, or end the copy with `%s`",
-			h.domain.Name, hints.Words("virsh", "destroy", helper))
+			h.domain.Name, prose.Words("virsh", "destroy", helper))
 	}
 	// A command that was moving a disk may have changed the domain's definition just before it was killed. Make the
 	// definition durable, or a power cut could point it back at the old disk after the guest has written to the new one.

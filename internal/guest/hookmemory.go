@@ -7,9 +7,9 @@ import (
 	"os"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/guest/record"
-	"tidemark/internal/proto/hints"
 )
 
 // noteDisks stores the version of each disk in a file at the host, if the guest's memory may have been saved. reason is
@@ -49,7 +49,7 @@ func (h *hook) checkMemory(ctx context.Context, r record.Record) error {
 	outdated := func() error {
 		h.obstacle = "its disks have changed since its memory was saved"
 		return fault.New(fault.Busy, "the disks of %s have changed since its memory was saved: `%s` boots it without that memory",
-			h.domain.Name, hints.Words("virsh", "start", "--force-boot", h.domain.Name))
+			h.domain.Name, prose.Words("virsh", "start", "--force-boot", h.domain.Name))
 	}
 	if !h.permits.basedOn(r) {
 		return outdated()

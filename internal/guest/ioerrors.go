@@ -19,6 +19,7 @@ import (
 	"sync/atomic"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/status/condition"
@@ -225,7 +226,7 @@ func (w *errorWatch) round(ctx context.Context, host Host, domains []watched) (a
 		}
 		text, noted := w.files.notedErrors(d.UUID)
 		if noted && (d.state.Active() || w.mayRun(ctx, d.UUID)) {
-			all = append(all, d.trouble(condition.GuestIOErrors, "the first was on "+text))
+			all = append(all, d.trouble(condition.GuestIOErrors, prose.Sprintf("the first was on %s", text)))
 		}
 		if d.state.Active() && len(d.live.fallibleDisks()) > 0 {
 			w.count(ctx, d)

@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/record"
 	"tidemark/internal/proto/api"
@@ -35,7 +36,7 @@ type Summary struct {
 	Exposed bool `json:"exposed,omitempty"`
 	// State is that at the host of [Host.Annotate]. It is empty if that host does not have the guest.
 	State hypervisor.State `json:"state,omitempty"`
-	Error string           `json:"error,omitempty"`
+	Error prose.Text       `json:"error,omitempty"`
 
 	name events.DirectoryName
 }
@@ -74,7 +75,7 @@ func (s Site) List(ctx context.Context) ([]Summary, error) {
 				all[i].Host = r.Permit.Host
 			}
 			if fault.Ignore(fault.NotFound, err) != nil {
-				all[i].Error = err.Error()
+				all[i].Error = prose.Of(err)
 			}
 			return ctx.Err()
 		})
@@ -88,7 +89,7 @@ func (s Site) List(ctx context.Context) ([]Summary, error) {
 func (g *Summary) addReports(ctx context.Context, dir directory) {
 	status, err := api.DirectoryStatus.Call(ctx, dir, api.Nothing{})
 	if err != nil {
-		g.Error = err.Error()
+		g.Error = prose.Of(err)
 	}
 	g.Exposed = slices.ContainsFunc(status.Guest.Reports, func(r api.GuestReport) bool { return r.Exposed })
 	g.Left = status.Guest.Left

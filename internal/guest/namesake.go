@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/proto/hints"
 )
@@ -59,10 +60,10 @@ func (root localFiles) checkNamesake(ctx context.Context, d domain) error {
 		return nil
 	}
 
-	remove := hints.Words(append([]string{"rm"}, markers...)...)
+	remove := prose.Words(append([]string{"rm"}, markers...)...)
 	return fault.New(fault.Busy, "%s is protected by Tidemark, but was defined again with a new UUID, and may now have old disks that lack all that it has written since. "+
 		"`%s` names its directory. After `%s`, `guest start POOL/DIR` puts it back on its disks. To start it as it is, on purpose: %s",
-		d.Name, hints.Command("guest", "list"), hints.Words("virsh", "undefine", "--nvram", d.Name), remove)
+		d.Name, hints.Command("guest", "list"), prose.Words("virsh", "undefine", "--nvram", d.Name), remove)
 }
 
 // writtenAfter reports whether file is a regular file that was modified after the file marker. The marker was made when

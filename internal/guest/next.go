@@ -3,10 +3,10 @@ package guest
 import (
 	"context"
 	"errors"
-	"fmt"
 	"strings"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/record"
 	"tidemark/internal/proto/hints"
@@ -137,6 +137,6 @@ func (s *starter) withWayPast(err error) error {
 	case errors.Is(err, errMachineType), strings.Contains(text, "machine type"):
 		setting = "choose another machine type with sites.SITE.machines in a plan, or "
 	}
-	return fmt.Errorf("%w; to get past this, %sedit what `%s` prints at that host, and start the guest with --xml FILE",
+	return prose.Errorf("%w; to get past this, %sedit what `%s` prints at that host, and start the guest with --xml FILE",
 		err, setting, hints.Command(command...))
 }

@@ -11,10 +11,10 @@ import (
 	"strings"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/textfile"
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/record"
-	"tidemark/internal/proto/hints"
 )
 
 // OwnXML is a definition that the operator has written. It is trusted, and so it is not filtered.
@@ -83,7 +83,7 @@ func (s *starter) checkOwnTakesEffect(ctx context.Context) error {
 		return err
 	}
 	return fault.New(fault.Busy, "%s has saved memory, which brings its own definition: discard that with `%s`, or leave --xml out",
-		s.local.Name, hints.Words("virsh", "managedsave-remove", s.local.Name))
+		s.local.Name, prose.Words("virsh", "managedsave-remove", s.local.Name))
 }
 
 // labelOwn gives the operator's XML the guest's name, UUID, label and error policy, in place of any that it has.

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/proto/hints"
@@ -48,11 +49,11 @@ type ReloadResult struct {
 	Outcome   Outcome `json:"result"`
 	ReloadCost
 	// Interrupted is set if an earlier reload has saved the guest.
-	Interrupted   bool     `json:"interrupted,omitempty"`
-	NewGeneration bool     `json:"new_generation_id,omitempty"`
-	PausedSeconds float64  `json:"paused_seconds,omitempty"`
-	Warnings      []string `json:"warnings,omitempty"`
-	Error         string   `json:"error,omitempty"`
+	Interrupted   bool         `json:"interrupted,omitempty"`
+	NewGeneration bool         `json:"new_generation_id,omitempty"`
+	PausedSeconds float64      `json:"paused_seconds,omitempty"`
+	Warnings      []prose.Text `json:"warnings,omitempty"`
+	Error         prose.Text   `json:"error,omitempty"`
 }
 
 // ReloadCost is what a reload takes.
@@ -117,7 +118,7 @@ func (s reloadState) checkRestorable() error {
 
 // virsh returns a virsh command for the domain, as a hint for the operator.
 func (d domain) virsh(command ...string) string {
-	return hints.Words(slices.Concat([]string{"virsh"}, command, []string{d.Name})...)
+	return prose.Words(slices.Concat([]string{"virsh"}, command, []string{d.Name})...)
 }
 
 // reloader is the reload of one guest.
@@ -263,7 +264,7 @@ func (r *reloader) restore(ctx context.Context, failure error) error {
 	for {
 		s, err := r.look(ctx, true)
 		if err != nil {
-			return fmt.Errorf("%s may be off, with its memory saved: %w. `%s` finishes the reload", r.result.Domain, err, r.command())
+			return prose.Errorf("%s may be off, with its memory saved: %w. `%s` finishes the reload", r.result.Domain, err, r.command())
 		}
 		if s.state.Active() {
 			return r.conclude(ctx, s, failure)
@@ -272,7 +273,7 @@ func (r *reloader) restore(ctx context.Context, failure error) error {
 			return r.giveUp(ctx, s, errors.Join(err, failure, refusal))
 		}
 		if refusal != nil && (!isNotYet(refusal) || time.Since(began) > launchTimeout) {
-			return fmt.Errorf("%s is off, and its saved memory is intact, but the restore has failed: %s. Remove the cause and run `%s`, or boot it without that memory with `%s`",
+			return prose.Errorf("%s is off, and its saved memory is intact, but the restore has failed: %s. Remove the cause and run `%s`, or boot it without that memory with `%s`",
 				s.Name, startFailure(refusal), r.command(), s.virsh("start", "--force-boot"))
 		}
 
@@ -288,13 +289,13 @@ func (r *reloader) restore(ctx context.Context, failure error) error {
 	}
 }
 
-func (r *reloader) command() string { return hints.Reload(r.result.Domain).String() }
+func (r *reloader) command() prose.Text { return hints.Reload(r.result.Domain).Text() }
 
 // conclude ends the reload of a guest that is running or paused again. It fails if a restart of the gateway would still
 // give the guest I/O errors. failure is the reason for that, if one is known.
 func (r *reloader) conclude(ctx context.Context, s reloadState, failure error) error {
 	if err := r.guest.setNote(ctx, false); err != nil {
-		r.result.Warnings = append(r.result.Warnings, fmt.Sprintf("the note of the reload of %s remains: %v", s.Name, err))
+		r.result.Warnings = append(r.result.Warnings, prose.Sprintf("the note of the reload of %s remains: %v", s.Name, err))
 	}
 	if s.exposed() {
 		failure = cmp.Or(failure, errors.New("another command has restored it too early: repeat this one"))

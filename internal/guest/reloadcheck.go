@@ -19,6 +19,7 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/guest/hypervisor"
@@ -194,14 +195,14 @@ func (d directory) refuseLosses(live domain, clients []api.KnownClient) error {
 			affected := slices.Concat(c.Losses, c.EvictedFrom)
 			lost := slices.ContainsFunc(affected, func(name string) bool { return isOwnLoss(c, name) })
 			if lost {
-				return live.refuseLoss(fmt.Sprintf("%s has a loss at %s", k.image(), c.Name))
+				return live.refuseLoss(prose.Sprintf("%s has a loss at %s", k.image(), c.Name))
 			}
 		}
 	}
 	return nil
 }
 
-func (d domain) refuseLoss(why string) error {
+func (d domain) refuseLoss(why prose.Text) error {
 	return fault.New(fault.Busy, "the memory of %s may not match its disks (%s): %s", d.Name, why, shutDownInstead)
 }
 
@@ -215,7 +216,7 @@ func (g *hostedGuest) checkAtGateway(ctx context.Context, live domain) error {
 	var tethered tethers
 	_ = json.Unmarshal([]byte(noted), &tethered) // a note that cannot be read proves nothing
 	if tethered.Never != "" {                    // the host has noted a reason never to resume this guest
-		return live.refuseLoss(tethered.Never)
+		return live.refuseLoss(prose.Plain(tethered.Never))
 	}
 
 	settings, _ := g.readOptional(ctx, SettingsFile) // without it, the default wait for peers counts
@@ -261,7 +262,7 @@ func refuseAtGateway(live domain, tethered tethers, settings string, ask func(de
 		_, err := ask(deviceproto.Request{Verb: deviceproto.Vouch, ID: live.UUID, Image: k.image(), Process: tethered.Process})
 		switch {
 		case fault.CodeOf(err) == deviceproto.Ended:
-			return live.refuseLoss(k.image() + ": " + err.Error())
+			return live.refuseLoss(prose.Sprintf("%s: %s", k.image(), err))
 		case err != nil:
 			return fault.New(fault.NotReady, "%s is left alone, because %s is not served (%v)", live.Name, k.image(), err)
 		}

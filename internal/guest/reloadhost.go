@@ -3,10 +3,10 @@ package guest
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/guest/hypervisor"
 )
@@ -51,7 +51,7 @@ func Reload(ctx context.Context, site Site, host Host, name string, o ReloadOpti
 		err = r.run(ctx)
 	}
 	if err != nil {
-		r.result.Error = err.Error()
+		r.result.Error = prose.Of(err)
 		return r.result, err
 	}
 	if r.result.Outcome != Reloaded {
@@ -60,10 +60,10 @@ func Reload(ctx context.Context, site Site, host Host, name string, o ReloadOpti
 
 	ctx = context.WithoutCancel(ctx) // the last steps are short
 	if err := g.setClock(ctx, r.before); err != nil {
-		r.result.Warnings = append(r.result.Warnings, fmt.Sprintf("the clock of %s cannot be set: %v", name, err))
+		r.result.Warnings = append(r.result.Warnings, prose.Sprintf("the clock of %s cannot be set: %v", name, err))
 	}
 	if err := host.applyPolicy(ctx, g.Domain); err != nil { // as the next sync would
-		r.result.Warnings = append(r.result.Warnings, fmt.Sprintf("the definition of %s may lack the error policy: %v", name, err))
+		r.result.Warnings = append(r.result.Warnings, prose.Sprintf("the definition of %s may lack the error policy: %v", name, err))
 	}
 	return r.result, nil
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/proto/hints"
 )
@@ -154,7 +155,7 @@ func (h *hook) conclude(ctx context.Context, operation string, err error) error 
 		return errors.Join(err, h.files.forgetStart(d.Name))
 	}
 
-	refusal := d.Name + " " + notYet + ": " + err.Error()
+	refusal := prose.Sprintf("%s %s: %s", d.Name, notYet, err)
 	if h.peerWait != "" {
 		refusal += ". If you know that it runs nowhere else, use `" + hints.Command("guest", "start", d.label().Directory) + "`"
 	}
@@ -172,5 +173,5 @@ func (h *hook) conclude(ctx context.Context, operation string, err error) error 
 		refusal += ". No watcher has run at this host yet, so enable it or repeat the command later"
 	}
 	return fault.New(fault.NotReady, "%s. tidemark-guest-watch.service starts it as soon as it can, unless you cancel that with `%s`",
-		refusal, hints.Words("rm", startFile(d.Name)))
+		refusal, prose.Words("rm", startFile(d.Name)))
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/record"
@@ -85,7 +86,7 @@ func (r *repeater) round(ctx context.Context, _ Host, domains []watched) (troubl
 		} else if s.ForPeers {
 			kind = condition.GuestAwaitsPeers
 		}
-		troubles = append(troubles, d.trouble(kind, s.Reason))
+		troubles = append(troubles, d.trouble(kind, prose.Read(s.Reason)))
 
 		if s.cancel == nil && !s.Failed {
 			attempt, cancel := context.WithCancel(ctx)

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/record"
 	"tidemark/internal/proto/hints"
@@ -72,7 +73,7 @@ func (d domain) refuseReplacements(targets []string) error {
 		return nil
 	}
 	dir, list := d.label().Directory, strings.Join(targets, ",")
-	leave := "--skip in place of --include leaves them out"
+	leave := prose.Text("--skip in place of --include leaves them out")
 	if !slices.ContainsFunc(d.disks(d.label()), hasImage) {
 		leave = "`" + hints.Command("guest", "retire", dir) + "` ends the protection"
 	}

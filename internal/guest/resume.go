@@ -16,6 +16,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/device"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/record"
@@ -191,7 +192,7 @@ func (r *resumer) maintainRunning(ctx context.Context, run *guestRun, handle pau
 		run.untethered.Store(nil)
 	case fault.CodeOf(err) == deviceproto.Ended:
 		if state, _ := handle.State(ctx); state == hypervisor.Running { // a guest that stops gives its tethers up
-			run.untethered.Store(&Trouble{Kind: condition.GuestUnclaimed, Detail: err.Error()})
+			run.untethered.Store(&Trouble{Kind: condition.GuestUnclaimed, Detail: prose.Of(err)})
 		}
 	}
 	return failure
@@ -270,9 +271,9 @@ func (r *resumer) maintainPaused(ctx context.Context, run *guestRun, handle paus
 	if err != nil {
 		return err
 	}
-	report := func(kind condition.Name, detail string) { run.trouble.Store(&Trouble{Kind: kind, Detail: detail}) }
+	report := func(kind condition.Name, detail prose.Text) { run.trouble.Store(&Trouble{Kind: kind, Detail: detail}) }
 	if tethered.Never != "" {
-		report(condition.GuestNotResumed, tethered.Never)
+		report(condition.GuestNotResumed, prose.Plain(tethered.Never))
 		return nil
 	}
 
@@ -284,13 +285,13 @@ func (r *resumer) maintainPaused(ctx context.Context, run *guestRun, handle paus
 	switch {
 	case fault.CodeOf(err) == deviceproto.Ended: // the guest must stay paused for good
 		tethered.Never = err.Error()
-		report(condition.GuestNotResumed, tethered.Never)
+		report(condition.GuestNotResumed, prose.Plain(tethered.Never))
 		return r.files.storeTethers(d.UUID, tethered)
 	case err != nil:
-		report(condition.GuestPaused, err.Error())
+		report(condition.GuestPaused, prose.Of(err))
 		return nil
 	case !worthwhile:
-		report(condition.GuestPausesAgain, "the requests to "+failed.image()+" fail")
+		report(condition.GuestPausesAgain, prose.Sprintf("the requests to %s fail", failed.image()))
 		return nil
 	}
 
@@ -302,7 +303,7 @@ func (r *resumer) maintainPaused(ctx context.Context, run *guestRun, handle paus
 		r.log.Info("a guest is resumed", "domain", d.Name, "image", failed.image())
 	}
 	run.tries = next
-	report(condition.GuestPaused, "a request to "+failed.image()+" has failed, and is tried again")
+	report(condition.GuestPaused, prose.Sprintf("a request to %s has failed, and is tried again", failed.image()))
 	defer r.clocks.afterResume(ctx, &run.clock, handle, d)
 	return handle.Resume(ctx)
 }

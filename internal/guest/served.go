@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/guest/record"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
@@ -106,11 +107,11 @@ func (s *starter) checkScratch(r record.Record) error {
 		// An earlier start defined the domain in the same way, and was killed before it had stored its permit.
 	case had.Backup != "":
 		return fault.New(fault.Busy, "this host has %s on a backup at %s, and would now give it other disks: `%s` keeps what it has written there, and --force gives that up",
-			s.local.Name, had.Gateway, hints.Words("virsh", "start", s.local.Name))
+			s.local.Name, had.Gateway, prose.Words("virsh", "start", s.local.Name))
 	}
 	return nil
 }
 
-func onBackup(domain string, l Label) string {
-	return fmt.Sprintf("%s uses a backup, and only the scratch folder has its writes: `%s` moves it into a site", domain, hints.Command("guest", "protect", domain, l.Directory))
+func onBackup(domain string, l Label) prose.Text {
+	return prose.Sprintf("%s uses a backup, and only the scratch folder has its writes: `%s` moves it into a site", domain, hints.Command("guest", "protect", domain, l.Directory))
 }

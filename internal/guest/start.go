@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/stableid"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/guest/definition"
@@ -59,15 +60,15 @@ type StartOptions struct {
 
 // Started is the result of [Start].
 type Started struct {
-	Name           string   `json:"domain"`
-	UUID           string   `json:"uuid"`
-	Directory      string   `json:"directory"`
-	Host           string   `json:"host"`
-	AlreadyRunning bool     `json:"already_running"`
-	NewGeneration  bool     `json:"new_generation_id,omitempty"`
-	Omitted        []string `json:"left_out,omitempty"`
-	Unprotected    []string `json:"unprotected_disks,omitempty"`
-	Warnings       []string `json:"warnings,omitempty"`
+	Name           string       `json:"domain"`
+	UUID           string       `json:"uuid"`
+	Directory      string       `json:"directory"`
+	Host           string       `json:"host"`
+	AlreadyRunning bool         `json:"already_running"`
+	NewGeneration  bool         `json:"new_generation_id,omitempty"`
+	Omitted        []string     `json:"left_out,omitempty"`
+	Unprotected    []string     `json:"unprotected_disks,omitempty"`
+	Warnings       []prose.Text `json:"warnings,omitempty"`
 
 	// HookWarning is the one of Warnings for a host without the hook, and FormerHostWarning that for a host at which the
 	// guest may still run.
@@ -127,7 +128,7 @@ func Start(ctx context.Context, site Site, host Host, name events.DirectoryName,
 }
 
 func (s *starter) warn(format string, args ...any) {
-	if text := fmt.Sprintf(format, args...); !slices.Contains(s.result.Warnings, text) {
+	if text := prose.Sprintf(format, args...); !slices.Contains(s.result.Warnings, text) {
 		s.result.Warnings = append(s.result.Warnings, text)
 	}
 }
@@ -400,7 +401,7 @@ func (s *starter) boot(ctx context.Context) error {
 		// do that.
 	case failed != "":
 		return fault.New(fault.Busy, "an error of its disk %s has paused %s: see `%s`, or power it off with `%s` and repeat the command",
-			failed, d.Name(), hints.Command("status"), hints.Words("virsh", "destroy", d.Name()))
+			failed, d.Name(), hints.Command("status"), prose.Words("virsh", "destroy", d.Name()))
 	}
 
 	if !s.active() {

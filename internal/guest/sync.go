@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/record"
 	"tidemark/internal/proto/api"
@@ -36,7 +37,7 @@ type Synced struct {
 	Outcome     Outcome       `json:"result"`
 	Unprotected []string      `json:"unprotected_disks,omitempty"`
 	Skipped     []record.Skip `json:"skipped_disks,omitempty"`
-	Error       string        `json:"error,omitempty"`
+	Error       prose.Text    `json:"error,omitempty"`
 }
 
 // Sync updates the records of all protected domains of a host, and goes on after a failure.
@@ -55,7 +56,7 @@ func Sync(ctx context.Context, site Site, host Host) (all []Synced, _ error) {
 		markerErr := setMarker(ctx, host.Conn.Files(), names, d)
 		if err := cmp.Or(syncErr, markerErr); err != nil {
 			result.Outcome = Failed
-			result.Error = err.Error()
+			result.Error = prose.Of(err)
 		}
 		all = append(all, result)
 	}
@@ -85,7 +86,7 @@ func syncDomain(ctx context.Context, site Site, host Host, d defined, mayDefer b
 	result, err := syncRecord(ctx, site, host, d, mayDefer)
 	result.Skipped = d.skipped()
 	if policyErr != nil {
-		result.Error = "set the error policy of " + d.Name + ": " + policyErr.Error()
+		result.Error = prose.Sprintf("set the error policy of %s: %s", d.Name, policyErr)
 	}
 	return result, err
 }
@@ -360,10 +361,10 @@ func checkIdentity(d domain, r record.Record) error {
 // notPermitted returns the refusal of a host that lacks the record's permit. r is zero if the record was not read.
 func notPermitted(d domain, r record.Record) error {
 	reason := "its record permits the host " + r.Permit.Host
-	undefine := hints.Words("virsh", "undefine", "--nvram", d.Name)
+	undefine := prose.Words("virsh", "undefine", "--nvram", d.Name)
 	retire := hints.Command("guest", "retire", d.label().Directory)
-	cleanUp := "`" + undefine + "` and `" + retire + "` remove it from this host"
-	var otherwise string
+	cleanUp := prose.Sprintf("`%s` and `%s` remove it from this host", undefine, retire)
+	var otherwise prose.Text
 	// The hook refuses a host without any permit before it reads the record. The guest may then have been released.
 	if r.UUID == "" {
 		otherwise = " or `guest list` shows it as released. If it is released, " + cleanUp

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"tidemark/internal/admin"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/status/condition"
@@ -29,7 +30,7 @@ type Trouble struct {
 	Directory, Domain string
 	Kind              condition.Name
 	// Detail is a short line without commands. The site words the advice; see package overview.
-	Detail string
+	Detail prose.Text
 }
 
 // watched is a domain as a round has seen it. That may be a moment ago, so look again before acting.
@@ -49,7 +50,7 @@ type glance struct {
 	written [2]int64 // when libvirt's files of the definition and of the running domain were last modified
 }
 
-func (d watched) trouble(kind condition.Name, detail string) Trouble {
+func (d watched) trouble(kind condition.Name, detail prose.Text) Trouble {
 	return Trouble{Directory: d.live.label().Directory, Domain: d.Name, Kind: kind, Detail: detail}
 }
 

@@ -19,6 +19,7 @@ import (
 	"tidemark/internal/host/repair"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/store"
 )
 
@@ -397,7 +398,8 @@ func (d *Directory) MarkDiverged(st *store.Store, common, applied events.Positio
 		if err != nil {
 			return "", fmt.Errorf("keep the diverged copy: %w", err)
 		}
-		d.Log.Error("this node's copy has writes that the directory has lost, and is kept as conflict images: see `tidemark status`",
+		d.Log.Error("this node's copy has writes that the directory has lost, and is kept as conflict images",
+			"see", hints.Command("status"),
 			"after", common.String(), "folder", folder)
 		return marker.Ended.String(), nil
 	}

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
@@ -84,7 +85,7 @@ func (j Jobs) Control(ctx context.Context, job api.Job, r api.JobVerbRequest) (a
 func (j Jobs) Describe(job store.Job) api.Job {
 	out := api.Job{
 		ID: job.ID().String(), Name: j.Catalog.Name.String(), Image: job.Name, Type: job.Intent.Type, State: job.State(),
-		Ready: job.ServesParentReads(), Bandwidth: job.Intent.Bandwidth, Error: job.Error, Code: job.Code, OnError: job.Intent.OnError,
+		Ready: job.ServesParentReads(), Bandwidth: job.Intent.Bandwidth, Error: prose.Read(job.Error), Code: job.Code, OnError: job.Intent.OnError,
 		Base: job.Base, Top: job.Top, Kept: job.Kept, Moment: job.Intent.Moment, Created: job.Created.Time, Ended: job.Concluded.Time,
 	}
 	if job.Name != "" {
@@ -196,7 +197,7 @@ func (d *Directory) DescribeCopyJobs(record *events.CopyJobsRecorded) []api.Job 
 		described := api.Job{
 			ID: fmt.Sprintf("%s-%d", job.Type, job.Number), Name: d.Name.String(), Type: job.Type,
 			State: events.JobIsRunning, Ending: job.Ending, End: max(job.Bytes, 1),
-			Error: job.Error, Code: fault.Code(job.Code), Created: job.Created, Ended: job.Ended,
+			Error: prose.Read(job.Error), Code: fault.Code(job.Code), Created: job.Created, Ended: job.Ended,
 		}
 		switch {
 		case job.Ending == events.JobCompleted:

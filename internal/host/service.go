@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/cluster/agent"
 	"tidemark/internal/cluster/eventlog"
@@ -182,7 +183,7 @@ func (s Service) answerQuestion(ctx context.Context, r api.ReportRequest) (out a
 		s.reportDisk(&out)
 	} else if s.Needed != nil {
 		if why := s.Needed(ctx, *r.OldCopy); why != nil {
-			out.Needed = why.Error()
+			out.Needed = prose.Of(why)
 		}
 	}
 	return out, err

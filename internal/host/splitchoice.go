@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/overview"
@@ -124,7 +125,7 @@ func (b SplitBrain) advise(s *api.Split, peer events.PeerAdded) {
 		s.Keep = s.Theirs.Site
 		s.Why = "a second copy at its primary's site is never promoted"
 		s.SetChoices(api.SplitChoice{Keep: s.Keep, Remedy: hints.Remedy{
-			Steps: hints.Line{hints.Resync(b.Name, ours, "")}, GivesUp: overview.GivenUp(s.Ours), Effect: keeps + peer.There(b.Name).String(),
+			Steps: hints.Line{hints.Resync(b.Name, ours, "")}, GivesUp: overview.GivenUp(s.Ours), Effect: prose.Sprintf("%s%s", keeps, peer.There(b.Name).String()),
 		}})
 		return
 	}
@@ -139,9 +140,9 @@ func (b SplitBrain) advise(s *api.Split, peer events.PeerAdded) {
 	}
 	choice := func(keep, giveUp hints.Place, lost api.SplitSide) api.SplitChoice {
 		steps := hints.Keep(b.Name, keep, append([]hints.Place{giveUp}, others...)...)
-		r := hints.Remedy{Steps: steps, GivesUp: overview.GivenUp(lost), Effect: keeps + keep.Site}
+		r := hints.Remedy{Steps: steps, GivesUp: overview.GivenUp(lost), Effect: prose.Sprintf("%s%s", keeps, keep.Site)}
 		if b.Store != nil && b.Store.HasLocal() {
-			r.Effect += ", and deletes the content of local images at " + giveUp.Site
+			r.Effect += prose.Sprintf(", and deletes the content of local images at %s", giveUp.Site)
 		}
 		return api.SplitChoice{Keep: keep.Site, Remedy: r}
 	}

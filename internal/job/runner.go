@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 )
@@ -160,7 +161,7 @@ func conclude(j api.Job, err error, now time.Time) api.Job {
 		j.Ending = events.JobCancelled
 	default:
 		j.Ending = events.JobFailed
-		j.Error = err.Error()
+		j.Error = prose.Of(err)
 		j.Code = fault.CodeOf(err)
 	}
 	return j

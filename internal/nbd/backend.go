@@ -244,7 +244,7 @@ const textMax = 512
 func clientMessage(err error, fallback string) string {
 	text := fallback
 	if e, ok := errors.AsType[*fault.Error](err); ok {
-		text = e.Message
+		text = e.Error()
 	}
 	if len(text) > textMax {
 		text = text[:textMax]

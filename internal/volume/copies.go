@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 )
 
 // placementTimeout bounds the wait for a copy that no node has begun. A node may run, and yet be unable to take one.
@@ -78,8 +79,8 @@ func (c creation) awaitCopies(ctx context.Context, d directory) error {
 		n, err = d.countMasters(ctx)
 	}
 	if ctx.Err() != nil {
-		return fault.New(fault.Timeout, "the copies of %s are still being filled: repeat the request to wait for them, and see `tidemark cluster status %s`",
-			c.id, d.name)
+		return fault.New(fault.Timeout, "the copies of %s are still being filled: repeat the request to wait for them, and see `%s`",
+			c.id, hints.Command("cluster", "status", d.name.String()))
 	}
 	return err
 }

@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/volumeimage"
 )
 
@@ -87,7 +88,7 @@ func (v found) requireUnused(ctx context.Context, name string) error {
 	sessions, err := api.SessionList.Call(ctx, v.dir, api.Nothing{})
 	for _, s := range sessions {
 		if s.Image == name || slices.Contains(v.image.Names, s.Image) {
-			return fault.New(fault.Busy, "volume %s is in use by %s: see `tidemark client list %s`", v.ID, s.Client, v.dir.name)
+			return fault.New(fault.Busy, "volume %s is in use by %s: see `%s`", v.ID, s.Client, hints.Command("client", "list", v.dir.name.String()))
 		}
 	}
 	return err

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/detour"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
 )
 
@@ -103,7 +104,7 @@ func (d directory) whyUnserved(ctx context.Context) error {
 	case now.Error != "":
 		return fault.New(fault.NotReady, "no node serves directory %s: %s", d.name, now.Error)
 	}
-	return fault.New(fault.NotReady, "no node serves directory %s now: see `tidemark status`", d.name)
+	return fault.New(fault.NotReady, "no node serves directory %s now: see `%s`", d.name, hints.Command("status"))
 }
 
 // handle returns the string by which requests should name an image. That is the image's UUID, so that a request cannot

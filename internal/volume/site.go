@@ -14,6 +14,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/volumeimage"
 	"tidemark/internal/status/overview"
 )
@@ -155,7 +156,7 @@ func (d directory) requireComplete(ctx context.Context) error {
 	status, err := d.status(ctx)
 	// A complete second copy at its primary's site is Unpromotable too, so the state must also be checked.
 	if err == nil && status.Unpromotable && status.State != overview.Replaying {
-		err = fault.New(fault.NotReady, "the replica of %s is not complete yet: see `tidemark mirror status`", d.name)
+		err = fault.New(fault.NotReady, "the replica of %s is not complete yet: see `%s`", d.name, hints.Command("mirror", "status"))
 	}
 	return err
 }

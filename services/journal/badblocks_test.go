@@ -56,12 +56,12 @@ func TestBadBlockOfALocalImage(t *testing.T) {
 	j, err := d.opened.local.current()
 	wantNil(t, err, j.Applier.Drain(t.Context()))
 	spoilFirstBlock(t, d.dir.Local().Folder, dev)
-	if got := d.localStatus().Error; !strings.Contains(got, "local image disk0 cannot be read at 0 (4KiB)") {
+	if got := d.localStatus().Error.String(); !strings.Contains(got, "local image disk0 cannot be read at 0 (4KiB)") {
 		t.Errorf("the status says %q", got)
 	}
 	write(t, dev, data, 0, false)
 	wantNil(t, j.Applier.Drain(t.Context()))
-	if got := d.localStatus().Error; got != "" || !bytes.Equal(read(t, dev, 0, len(data)), data) {
+	if got := d.localStatus().Error.String(); got != "" || !bytes.Equal(read(t, dev, 0, len(data)), data) {
 		t.Errorf("after it was overwritten: %q", got)
 	}
 }

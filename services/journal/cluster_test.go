@@ -116,7 +116,7 @@ func TestWritesWaitForTheMastersAndReadsDoNot(t *testing.T) {
 	if !bytes.Equal(read(t, dev, 0, 4096), before) || len(waiting[0]) > 0 {
 		t.Error("a write was taken without a quorum")
 	}
-	if s := r.d.localStatus(); s.State != "no_quorum" || !strings.Contains(s.Error, "n2 and n3") {
+	if s := r.d.localStatus(); s.State != "no_quorum" || !strings.Contains(s.Error.String(), "n2 and n3") {
 		t.Errorf("status: %s: %s", s.State, s.Error)
 	}
 	r.quorum(events.OutcomeAgreed)
@@ -394,7 +394,7 @@ func TestTakeOverGoesOnWithoutLocalImages(t *testing.T) {
 	next.d = acquire(t, next.s)
 	next.write("root", 0, pattern(1, 4096))
 	demandCode(t, fault.NotReady, second(next.s.Exports().Open(t.Context(), localExport)))
-	if s := next.d.localStatus(); !strings.Contains(s.Error, "local images are not served") {
+	if s := next.d.localStatus(); !strings.Contains(s.Error.String(), "local images are not served") {
 		t.Errorf("status: %s: %s", s.State, s.Error)
 	}
 	release(t, next.s, next.d, false)

@@ -148,7 +148,7 @@ func TestCorruptMessage(t *testing.T) {
 	d = s.start(asMaster())
 	sitetest.Eventually(t, "the directory has failed", func() bool {
 		status, err := d.status(t.Context())
-		return err == nil && status.State == string(Failed) && strings.Contains(status.Error, "corrupt")
+		return err == nil && status.State == string(Failed) && strings.Contains(status.Error.String(), "corrupt")
 	})
 	if d.openings != 0 {
 		t.Error("it was opened")

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clienttable"
 	"tidemark/internal/proto/hints"
@@ -84,14 +85,14 @@ func (od *openDirectory) usedHere(images []events.ImageID) (names []string, _ er
 		}
 		name := od.Dir.Name.Join(image.Name())
 		open := len(users[id]) > 0 || held[id]
-		remedy := fmt.Sprintf("if it is unused, and may be taken as it was left, run `%s`", hints.Command("client", "clear", name))
+		remedy := prose.Sprintf("if it is unused, and may be taken as it was left, run `%s`", hints.Command("client", "clear", name))
 		switch {
 		case len(users[id]) > 1:
 			return nil, fmt.Errorf("%s has several NBD clients, and a hook can vouch for only one: %s", name, strings.Join(users[id], ", "))
 		case (!open || image.Shared()) && od.res.unclosed.Has(id):
-			return nil, fmt.Errorf("a writer has not closed %s, and may be reconnecting: %s", name, remedy)
+			return nil, prose.Errorf("a writer has not closed %s, and may be reconnecting: %s", name, remedy)
 		case !open && freeze.WrittenElsewhere(od.Store.Tags(), image.ContentVersion, image.Snapshots(), od.Store.Clients().Cleared(id)):
-			return nil, fmt.Errorf("%s was last written at another node, and its writer may not have closed it: %s", name, remedy)
+			return nil, prose.Errorf("%s was last written at another node, and its writer may not have closed it: %s", name, remedy)
 		case len(users[id]) == 1:
 			for _, key := range keys {
 				if key.Client != "" && key.Name == name && key.Image != id {

@@ -188,7 +188,7 @@ func (d *dirResources) buildClone(ctx context.Context, from *events.Source) erro
 			d.dir.Folder(), d.deps.Node.Name, from.Name)
 	}
 	if full := d.dir.Service.Space.Check(diskspace.History); full != nil && d.dir.IsPlanClone() {
-		return fault.New(fault.NoSpace, "a drill does not take the space that mirroring needs: %s", full.Error())
+		return fault.New(fault.NoSpace, "a drill does not take the space that mirroring needs: %s", full)
 	}
 
 	what := fmt.Sprintf("%s as of %v", from.Name, from.Position)
@@ -216,7 +216,7 @@ func (d *dirResources) buildClone(ctx context.Context, from *events.Source) erro
 		if code == fault.Corrupt || rpc.IsNoResponder(err) {
 			code = fault.NotReady
 		}
-		return fault.New(code, "clone %s: %s", what, err.Error())
+		return fault.New(code, "clone %s: %s", what, err)
 	}
 	return nil
 }

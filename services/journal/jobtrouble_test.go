@@ -43,7 +43,7 @@ func TestErrorPolicies(t *testing.T) {
 		}
 		says := func(r *jobRig, job api.Job) {
 			r.t.Helper()
-			if !strings.Contains(job.Error, c.err.Error()) || (job.Code == fault.NoSpace) != (name == "space") || job.Cur >= job.End {
+			if !strings.Contains(job.Error.String(), c.err.Error()) || (job.Code == fault.NoSpace) != (name == "space") || job.Cur >= job.End {
 				r.t.Errorf("%+v", job)
 			}
 		}
@@ -275,7 +275,7 @@ func TestJobFailsWhileWritersStillHaveRoom(t *testing.T) {
 			job := r.runs(r.begin(p.request, p.body(api.Pacing{Bandwidth: crawl})))
 			crowd()
 			_ = r.try(api.JobControl, verb(job, events.JobLimit)) // a restore may have failed by now
-			if job = r.ends(job, events.JobFailed); job.Code != fault.NoSpace || !strings.Contains(job.Error, "/the/disk") {
+			if job = r.ends(job, events.JobFailed); job.Code != fault.NoSpace || !strings.Contains(job.Error.String(), "/the/disk") {
 				t.Errorf("%+v", job)
 			}
 			r.shows(before)

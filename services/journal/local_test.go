@@ -154,7 +154,7 @@ func TestLostLocalJournalHoldsUpNoOtherImage(t *testing.T) {
 	write(t, open(t, s, "vms/prod/other"), []byte{1}, 0, true)
 	_, err = s.Exports().Open(t.Context(), localExport)
 	demandCode(t, fault.NotReady, err)
-	if said := d.localStatus().Error; !strings.Contains(said, "journal reset --local vms/prod") {
+	if said := d.localStatus().Error.String(); !strings.Contains(said, "journal reset --local vms/prod") {
 		t.Errorf("the status says %q", said)
 	}
 	must(t, at, d, api.JournalResetLocal, api.Nothing{})

@@ -105,7 +105,7 @@ func (d *directory) runOpening(ctx context.Context, reason events.TagReason) (er
 func (od *openDirectory) close() error {
 	err := od.local.close()
 	if err != nil { // keep only the text: the remedies for the main journal do not apply
-		err = fault.New(fault.Internal, "local images: %s", err.Error())
+		err = fault.New(fault.Internal, "local images: %s", err)
 	}
 	return errors.Join(err, od.front.close(), od.Close())
 }

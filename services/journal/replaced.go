@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
@@ -336,7 +337,7 @@ func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
 	switch {
 	case refusal != nil && od.servesReplaced.Load(): // another site has replaced this one
 		s.State = api.StateReplaced
-		s.Error = refusal.Error()
+		s.Error = prose.Of(refusal)
 		mostDetailed := cmp.Or(d.peerCopies.withNewestPrimary(own.By), seen, own)
 		s.Replaced = new(*mostDetailed)
 		isAnsweringSuccessor := func(p events.PeerAdded) bool { return p.Site == own.By && !d.peerCopies.isSilent(p.Peer) }
@@ -348,11 +349,9 @@ func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
 			s.Replaced.Followed = od.isFollowedBy(own.By)
 		}
 		if end := s.Replaced.Removed; end != nil {
-			s.Error = "site " + end.Site + " has removed the directory since this site was replaced; `" +
-				hints.Command("status") + "` names the choices"
+			s.Error = prose.Sprintf("site %s has removed the directory since this site was replaced; `%s` names the choices", end.Site, hints.Command("status"))
 		} else if s.Replaced.Followed {
-			s.Error = "site " + own.By + " has given up its promotion, and this site takes no writes until `" +
-				hints.Command("mirror", "promote", "--force", hints.Directory(d.dir.Name.String())) + "`"
+			s.Error = prose.Sprintf("site %s has given up its promotion, and this site takes no writes until `%s`", own.By, hints.Command("mirror", "promote", "--force", hints.Directory(d.dir.Name.String())))
 		}
 		s.Primary = s.Replaced.By
 		s.Split = nil

@@ -321,7 +321,7 @@ func (d *dirResources) disconnectAll(ctx context.Context) error {
 func (d *directory) openBeforeRestore(ctx context.Context, reason events.TagReason, why error) error {
 	if reason == events.TagPromoted {
 		return fault.New(fault.Busy, "the copy of %s here could not follow a restore (%s): wait until its resync has ended, "+
-			"or promote with --force and lose the restore and all that was written since", d.dir.Name, why.Error())
+			"or promote with --force and lose the restore and all that was written since", d.dir.Name, why)
 	}
 	if reason != events.TagForced {
 		return why

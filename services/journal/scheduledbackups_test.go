@@ -171,7 +171,7 @@ func TestScheduleSparesTheBaseThroughAnOutageAndARestart(t *testing.T) {
 	r.stop()
 	r.open()
 	r.roundsAt("2026-05-01 13:00")
-	if last := r.awaitLast("it is overdue again", func(b api.LastBackup) bool { return b.Overdue }); last.ID != first.ID || !strings.Contains(last.Error, "is gone") {
+	if last := r.awaitLast("it is overdue again", func(b api.LastBackup) bool { return b.Overdue }); last.ID != first.ID || !strings.Contains(last.Error.String(), "is gone") {
 		t.Errorf("%+v", last)
 	}
 	r.awaitSnapshots("h-20260501T110000Z h-20260501T120000Z h-20260501T130000Z") // another owner might have backed up either

@@ -91,7 +91,7 @@ func (r *scheduleRig) overdue(text string) {
 	var got string
 	for _, w := range overview.RowOfStatus(api.ReportedStatus{Status: r.d.localStatus()}).Warnings() {
 		if w.Condition == condition.SnapshotOverdue {
-			got = w.Message
+			got = w.Message.String()
 		}
 	}
 	if (got == "") != (text == "") || !strings.Contains(got, text) {

@@ -52,7 +52,7 @@ func TestFullDiskTakesWhatMakesRoom(t *testing.T) {
 	go func() { waiting <- <-later(t, other, pattern(2, 4096), 4096, false) }()
 	sitetest.Eventually(t, "the disk is named", func() bool {
 		s := d.localStatus()
-		return s.State == "full" && strings.Contains(s.Error, "/the/disk")
+		return s.State == "full" && strings.Contains(s.Error.String(), "/the/disk")
 	})
 	for i := range uint64(5000) {
 		if err := discard(t, dev, i%1000*4096, 4096); err != nil {

@@ -69,7 +69,7 @@ func TestHistoryWithABadBlock(t *testing.T) {
 	r.spoilFirstLayer()
 
 	job := r.ends(r.begin(api.PastRestore, api.RestoreRequest{At: after}), events.JobFailed)
-	if !strings.Contains(job.Error, "8192 of image disk0") || !strings.Contains(job.Error, "clone --at") {
+	if !strings.Contains(job.Error.String(), "8192 of image disk0") || !strings.Contains(job.Error.String(), "clone --at") {
 		t.Errorf("the restore failed with %q", job.Error)
 	}
 	r.shows(present)

@@ -177,20 +177,27 @@ func (s *Service) parseReply(r Request, body []byte) (events.Fact, error) {
 		matches = requested && f.Assignment == r.Assignment
 		f.At = now
 		f.Message = shorten(f.Message)
-		if len(f.Diagnosis) > diagnosisBytesMax {
-			f.Diagnosis = ""
-		}
+		f.Diagnosis = unlessTooLong(f.Diagnosis)
 	case *events.ReleaseAcknowledged:
 		_, requested := r.Fact.(*events.ReleaseRequested)
 		matches = requested && f.Assignment == r.Assignment
 		f.At = now
 		f.Message = shorten(f.Message)
+		f.Diagnosis = unlessTooLong(f.Diagnosis)
 	}
 	if !matches {
 		s.metrics.malformed.Inc()
 		return nil, fmt.Errorf("%w: a %s that is not for this request", errBadReply, fact.Kind())
 	}
 	return fact, nil
+}
+
+// unlessTooLong drops a diagnosis that is too long, because a part of one cannot be read.
+func unlessTooLong(diagnosis string) string {
+	if len(diagnosis) > diagnosisBytesMax {
+		return ""
+	}
+	return diagnosis
 }
 
 func shorten(s string) string {
@@ -207,9 +214,9 @@ const (
 func refusal(r Request, err *fault.Error) events.Fact {
 	now := events.InstantOf(time.Now())
 	if _, release := r.Fact.(*events.ReleaseRequested); release {
-		return &events.ReleaseAcknowledged{Assignment: r.Assignment, Code: string(err.Code), Message: err.Message, At: now}
+		return &events.ReleaseAcknowledged{Assignment: r.Assignment, Code: string(err.Code), Message: err.Error(), At: now}
 	}
-	return &events.AcquireAcknowledged{Assignment: r.Assignment, Code: string(err.Code), Message: err.Message, At: now}
+	return &events.AcquireAcknowledged{Assignment: r.Assignment, Code: string(err.Code), Message: err.Error(), At: now}
 }
 
 // pauseWhileAlive sleeps for d, but returns early if the incarnation that the assignment names is gone, or ctx ends.

@@ -82,7 +82,7 @@ func TestASourceStaysUntilItsCloneIsBuiltOrGivenUp(t *testing.T) {
 	source := w.awaitState(dir("vms", "/db"), "mapped", events.Slave)
 	h.set(func(*events.AcquireRequested) error { return fault.New(fault.NoSpace, "no room") }, nil)
 	call(w, api.DirectoryClone, cloneOf(source, "/then"))
-	w.eventually("it fails", func() bool { return w.state(dir("vms", "/then")).Error == "no room" })
+	w.eventually("it fails", func() bool { return w.state(dir("vms", "/then")).Error.String() == "no room" })
 	w.refused(fault.Busy, api.MirrorRemove, dir("vms", "/db"), "being cloned to vms/then")
 	w.refused(fault.NotReady, api.MirrorDemote, dir("vms", "/then"), "not built")
 	call(w, api.DirectoryRemove, dir("vms", "/then"))

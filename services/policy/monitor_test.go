@@ -175,7 +175,7 @@ func TestWrongAddressIsNotTaken(t *testing.T) {
 	east.restart(wrong)
 	east.awaitContact("west does not reach it", func(c api.Contact) bool { return c.BackURL == wrong && c.BackError != "" })
 	west.awaitContact("it is reached where it was", func(c api.Contact) bool {
-		return c.State == api.Reachable && c.URL == east.server.URL() && strings.Contains(c.Error, wrong)
+		return c.State == api.Reachable && c.URL == east.server.URL() && strings.Contains(c.Error.String(), wrong)
 	})
 	elsewhere := newWorld(t, "elsewhere") // another site answers there
 	elsewhere.startPolicy()

@@ -112,7 +112,7 @@ func TestFailingAcquire(t *testing.T) {
 	call(w, api.PoolCreate, api.Pool{Pool: "vms"})
 	name := dir("vms", "/")
 	d := call(w, api.DirectoryCreate, name)
-	if d.State != "mapping" || d.Error != "the disk is slow today" || d.Node != "" {
+	if d.State != "mapping" || d.Error.String() != "the disk is slow today" || d.Node != "" {
 		t.Errorf("while it fails: %+v", d)
 	}
 	d = w.awaitState(name, "mapped", events.Master)

@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 )
 
@@ -29,7 +30,7 @@ func TestPoolSettings(t *testing.T) {
 		t.Errorf("one change is %d facts", n)
 	}
 	reply := call(w, api.PoolSet, api.PoolSettings{Pool: "vms", Masters: new(3)})
-	if reply.Masters != 3 || *reply.ScrubEvery != 0 || len(reply.Warnings) != 1 || !strings.Contains(reply.Warnings[0], "get 1 master until it has 3") {
+	if reply.Masters != 3 || *reply.ScrubEvery != 0 || len(reply.Warnings) != 1 || !strings.Contains(reply.Warnings[0].String(), "get 1 master until it has 3") {
 		t.Errorf("%+v", reply)
 	}
 	call(w, api.PoolRemove, api.Pool{Pool: "vms"})
@@ -43,7 +44,7 @@ func TestNewDirectoriesGetThePoolsMasters(t *testing.T) {
 	w, _ := clusters(t, 0)
 	old := call(w, api.DirectoryCreate, dir("vms", "/old"))
 	reply := call(w, api.PoolSet, api.PoolSettings{Pool: "vms", Masters: new(3)})
-	if warnings := strings.Join(reply.Warnings, "\n"); !strings.Contains(warnings, "1 directory") || !strings.Contains(warnings, "cluster set vms/DIR --masters 3") {
+	if warnings := prose.Join(reply.Warnings, "\n").String(); !strings.Contains(warnings, "1 directory") || !strings.Contains(warnings, "cluster set vms/DIR --masters 3") {
 		t.Errorf("the warnings are %q", warnings)
 	}
 	call(w, api.DirectoryCreate, dir("vms", "/new"))
@@ -56,7 +57,7 @@ func TestNewDirectoriesGetThePoolsMasters(t *testing.T) {
 	})
 
 	set := call(w, api.ClusterSet, api.ClusterSettings{DirectoryName: dir("vms", "/new"), Slaves: new(1)})
-	if set.Masters != 2 || set.DefaultMasters != 3 || !strings.Contains(set.Warnings[0], "instead of its default") {
+	if set.Masters != 2 || set.DefaultMasters != 3 || !strings.Contains(set.Warnings[0].String(), "instead of its default") {
 		t.Errorf("with a slave: %+v", set)
 	}
 }

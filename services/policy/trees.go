@@ -157,7 +157,8 @@ func (c treeProblems) logNew(log *slog.Logger, current treeProblems) {
 		}
 	}
 	if fresh > problemsLoggedMax {
-		log.Warn("more directories are not followed, though they lie in followed trees: `tidemark mirror available` says why", "count", fresh-problemsLoggedMax)
+		log.Warn("more directories are not followed, though they lie in followed trees",
+			"see", hints.Command("mirror", "available"), "count", fresh-problemsLoggedMax)
 	}
 	clear(c)
 	maps.Copy(c, current)
@@ -205,7 +206,7 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 	t.stateLog.View(func(st *state.State) {
 		for _, o := range offers {
 			if decision := st.ClassifyOffer(o); decision.NeedsAction {
-				r.problems[problemKey{DirectoryName: o.Name}] = decision.Reason
+				r.problems[problemKey{DirectoryName: o.Name}] = decision.Reason.String()
 			}
 		}
 	})

@@ -133,12 +133,12 @@ func TestWhatATreeCannotFollowIsSaid(t *testing.T) {
 		t.Errorf("it was logged %d times", n)
 	}
 	found := call(w, api.MirrorAvailable, api.PoolFilter{Pool: "vms"})
-	if last := found.Directories[len(found.Directories)-1]; len(found.Directories) != 4 || last.Directory != "vms/ours" || last.Reason != why || last.Site != "elsewhere" {
+	if last := found.Directories[len(found.Directories)-1]; len(found.Directories) != 4 || last.Directory != "vms/ours" || last.Reason.String() != why || last.Site != "elsewhere" {
 		t.Errorf("available: %+v", found)
 	}
 	peer.fail(fault.New(fault.NotFound, "there is no pool %q", "vms"))
 	found = call(w, api.MirrorAvailable, api.PoolFilter{Pool: "vms"})
-	if len(found.Directories) != 1 || found.Directories[0].Site != "elsewhere" || !strings.Contains(found.Directories[0].Error, "no pool") {
+	if len(found.Directories) != 1 || found.Directories[0].Site != "elsewhere" || !strings.Contains(found.Directories[0].Error.String(), "no pool") {
 		t.Errorf("available of a peer that does not say: %+v", found)
 	}
 	if tree := call(w, api.MirrorFollow, api.Track{DirectoryName: dir("vms", "/")}); len(tree.Silent) != 1 || tree.Copies != 3 {

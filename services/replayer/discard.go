@@ -10,6 +10,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
 	"tidemark/internal/store/lineage"
@@ -123,7 +124,7 @@ func (s *Service) checkHostCovers(ctx context.Context, id events.DirectoryID, lo
 			status.Node, overview.RoleName(status.Role), status.State)
 	}
 	if len(status.Quarantined)+len(status.Unreadable) > 0 {
-		return fault.New(fault.Busy, "the copy at node %s has quarantined or unreadable images: see `tidemark status`", status.Node)
+		return fault.New(fault.Busy, "the copy at node %s has quarantined or unreadable images: see `%s`", status.Node, hints.Command("status"))
 	}
 	hostHistory, err := host.RemoteCopy{Conn: conn, Directory: id, Self: s.deps.Node.Site.UUID}.History(ctx, localHistory)
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 func (s *Service) is(t *testing.T, state follow.State, why string) func() bool {
 	return func() bool {
 		status, err := s.followers.Get(westID).Status.Query(t.Context())
-		return err == nil && status.State == string(state) && strings.Contains(status.Error, why)
+		return err == nil && status.State == string(state) && strings.Contains(status.Error.String(), why)
 	}
 }
 

@@ -40,7 +40,7 @@ func TestOneSiteRunsTwice(t *testing.T) {
 		return own.Applier.Marks().Committed.Position
 	}
 	told := func(p *party) bool {
-		return strings.Contains(must(p, api.DirectoryStatus, api.Nothing{}).Error, "two running copies call themselves west.node")
+		return strings.Contains(must(p, api.DirectoryStatus, api.Nothing{}).Error.String(), "two running copies call themselves west.node")
 	}
 	sitetest.Eventually(t, "each of them says so", func() bool {
 		east.write("disk0", []byte("more"), 0)

@@ -36,7 +36,7 @@ func TestStandbyReportsWhatAResyncHasKept(t *testing.T) {
 	n2.seat(events.Master)
 	sitetest.Eventually(t, "the standby is open", func() bool { return n2.follower.standbys.Get(n2.id).Kept() != nil })
 	reports, warnings := n2.alarms()
-	if len(warnings) != 1 || warnings[0].Condition != condition.ConflictImage || !strings.HasSuffix(warnings[0].Do, "image remove "+export) {
+	if len(warnings) != 1 || warnings[0].Condition != condition.ConflictImage || !strings.HasSuffix(warnings[0].Do.String(), "image remove "+export) {
 		t.Fatalf("%+v", warnings)
 	}
 	seat := api.ToSeat(n2.at.Bus.Conn(), events.SeatID{Directory: n2.id, Node: reports.Diverged[0].Node})

@@ -290,7 +290,7 @@ func TestBlockWithoutAGoodCopy(t *testing.T) {
 	}, false)
 	warnings := reports.Rows([]api.Directory{{ID: n1.id, Name: "vms/prod", State: overview.Mapped}})[0].Warnings()
 	const damage = "image disk0 cannot be read at 28672 (4KiB), nor in snapshots disk0@s"
-	if len(warnings) != 2 || !strings.HasPrefix(warnings[0].Message, damage) || !strings.Contains(warnings[1].Message, "node n2, "+damage) {
+	if len(warnings) != 2 || !strings.HasPrefix(warnings[0].Message.String(), damage) || !strings.Contains(warnings[1].Message.String(), "node n2, "+damage) {
 		t.Errorf("%+v", warnings)
 	}
 	n2.follower.standbys.Get(n2.id).ProbeDisk()

@@ -323,7 +323,7 @@ func TestFollowerStopsWhenItsSourceSaysSo(t *testing.T) {
 	o.forbid(fault.New(fault.Denied, "no peer any more"))
 	sitetest.Eventually(t, "west stops and says why", func() bool {
 		status, err := s.followers.Get(westID).Status.Query(t.Context())
-		return err == nil && status.State != string(follow.Replaying) && strings.Contains(status.Error, "no peer any more")
+		return err == nil && status.State != string(follow.Replaying) && strings.Contains(status.Error.String(), "no peer any more")
 	})
 	o.random(20)
 	o.settle()

@@ -59,7 +59,7 @@ func (p *party) acquire(number uint64, keep bool) {
 func (p *party) shows(state follow.State, why string) func() bool {
 	return func() bool {
 		status, err := ask(p, api.DirectoryStatus, api.Nothing{})
-		return err == nil && status.State == string(state) && strings.Contains(status.Error, why)
+		return err == nil && status.State == string(state) && strings.Contains(status.Error.String(), why)
 	}
 }
 

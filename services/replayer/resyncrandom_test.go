@@ -143,7 +143,7 @@ func TestPromotionCarriesOutWhatWasDecided(t *testing.T) {
 	west.acquire(1, true)
 	sitetest.Eventually(t, "it is decided, and not carried out", func() bool {
 		status, err := ask(west, api.DirectoryStatus, api.Nothing{})
-		return err == nil && strings.Contains(status.Error, killed.Error())
+		return err == nil && strings.Contains(status.Error.String(), killed.Error())
 	})
 	west.stop()
 	west.restartFollower()

@@ -459,8 +459,8 @@ func TestEmptyReplicaWithoutPeersIsNotToBePromoted(t *testing.T) {
 	t.Parallel()
 	east := newParty(t, "east", eastID)
 	east.follow()
-	sitetest.Eventually(t, "east gives advice", func() bool { return strings.Contains(east.status().Error, "`tidemark ") })
-	if advice := east.status().Error; !strings.Contains(advice, "mirror remove vms/prod") || strings.Contains(advice, "mirror promote") {
+	sitetest.Eventually(t, "east gives advice", func() bool { return strings.Contains(east.status().Error.String(), "`tidemark ") })
+	if advice := east.status().Error.String(); !strings.Contains(advice, "mirror remove vms/prod") || strings.Contains(advice, "mirror promote") {
 		t.Error(advice)
 	}
 }

@@ -99,7 +99,7 @@ func TestBothSidesWritten(t *testing.T) {
 	s := east.status()
 	one.Primary, one.Entries, one.Tags = false, entries+1, make([]api.SplitTag, 1) // the demotion
 	demandSplit(t, s.Split, common, one, two)
-	if s.State != string(follow.SplitBrain) || !strings.Contains(s.Error, "diverged at "+common.String()) {
+	if s.State != string(follow.SplitBrain) || !strings.Contains(s.Error.String(), "diverged at "+common.String()) {
 		t.Errorf("%s: %s", s.State, s.Error)
 	}
 	if strings.Contains(s.Split.Resolve[0], "promote") || !strings.Contains(s.Split.Resolve[1], "mirror promote --force --keep east vms/prod &&") {

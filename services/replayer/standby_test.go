@@ -437,7 +437,7 @@ func TestCopyOutlastsAnOwnerThatBeginsEmpty(t *testing.T) {
 	}
 	empty.own("")
 	n2.awaitCondition(events.CopyFaulty)
-	sitetest.Eventually(t, "the copy says why it stays", func() bool { return bytes.Contains([]byte(n2.seatStatus().Error), []byte("left as it is")) })
+	sitetest.Eventually(t, "the copy says why it stays", func() bool { return bytes.Contains([]byte(n2.seatStatus().Error.String()), []byte("left as it is")) })
 	n2.unseat(false)
 	r, err := store.Open(vfs.OS(), n2.at.Node.ReplicaDir(n2.id))
 	if err != nil {

@@ -108,7 +108,7 @@ func (p *party) awaitKept(owner *party) string {
 		p.t.Fatalf("alarms: %+v", warnings)
 	}
 	export := "vms/prod/" + reports.Diverged[0].Images[0]
-	if !strings.Contains(warnings[0].Do, "image remove "+export) {
+	if !strings.Contains(warnings[0].Do.String(), "image remove "+export) {
 		p.t.Errorf("advice: %s", warnings[0].Do)
 	}
 	return export
@@ -220,7 +220,9 @@ func TestDivergedCopyStaysWithoutRoomForBoth(t *testing.T) {
 		return nil
 	}))
 	n2.seat(events.Master)
-	sitetest.Eventually(t, "the copy says why it stays", func() bool { return strings.Contains(n2.seatStatus().Error, standby.ErrNoSpaceForBoth.Error()) })
+	sitetest.Eventually(t, "the copy says why it stays", func() bool {
+		return strings.Contains(n2.seatStatus().Error.String(), standby.ErrNoSpaceForBoth.Error())
+	})
 	n2.awaitCondition(events.CopyFaulty)
 	n2.followOn(vfs.OS())
 	n2.seat(events.Master)

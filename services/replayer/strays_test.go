@@ -26,7 +26,7 @@ func TestResyncGetsPastAStoredReply(t *testing.T) {
 	east.write("disk0", blockOf("third"), 0)
 	sitetest.Eventually(t, "the error names what helps", func() bool {
 		status, err := ask(west, api.DirectoryStatus, api.Nothing{})
-		return err == nil && strings.Contains(status.Error, "mirror resync")
+		return err == nil && strings.Contains(status.Error.String(), "mirror resync")
 	})
 	west.resync(1, false)
 	west.sameAs(east)

@@ -25,7 +25,7 @@ var (
 func (c *Checker) followAdvice(st status) {
 	cause := st.Causes[0]
 	// A full disk can damage a NATS store. After its repair, the advice is to check the disk and delete the old files.
-	if _, folder, found := strings.Cut(cause.Message, "repaired from the others; the old files are in "); found && c.world.DisksFilled() {
+	if _, folder, found := strings.Cut(cause.Message.String(), "repaired from the others; the old files are in "); found && c.world.DisksFilled() {
 		c.world.Logf("operator", "deletes %s: %v", folder, os.RemoveAll(folder))
 		return
 	}
@@ -39,10 +39,10 @@ func (c *Checker) followAdvice(st status) {
 		}
 		return
 	}
-	if c.pasteVirsh(cause.Advice + " " + cause.Command) {
+	if c.pasteVirsh(cause.Advice.String() + " " + cause.Command.String()) {
 		return
 	}
-	_, line := hints.FirstLine(cause.Command)
+	_, line := firstLine(cause.Command.String())
 	output, done := c.paste(st.site, line)
 	if done && slices.ContainsFunc(line, changesSomething) {
 		return
@@ -51,7 +51,7 @@ func (c *Checker) followAdvice(st status) {
 		output = ""
 		for _, a := range st.Attention {
 			if a.Condition == cause.Condition {
-				output += a.Do + "\n"
+				output += a.Do.String() + "\n"
 			}
 		}
 	}
@@ -66,7 +66,7 @@ func offeredLines(text string) (lines [][]hints.Step) {
 	for rest := range strings.Lines(text) {
 		for {
 			rest = strings.TrimSpace(rest)
-			before, line := hints.FirstLine(rest)
+			before, line := firstLine(rest)
 			if line == nil {
 				break
 			}

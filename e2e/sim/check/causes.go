@@ -32,7 +32,7 @@ func (c *Checker) auditCauses(st status) {
 func (c *Checker) compareCauses(st status) (err error) {
 	for _, a := range st.Attention {
 		// The end of a chain knows only that its neighbor passes nothing on.
-		if strings.Contains(a.Message, "has not been heard") && !strings.Contains(a.Message, "through site") {
+		if strings.Contains(a.Message.String(), "has not been heard") && !strings.Contains(a.Message.String(), "through site") {
 			err = errors.Join(err, fmt.Errorf("it says that %s %s, but all sites run and reach each other", a.What, a.Message))
 		}
 	}
@@ -68,8 +68,8 @@ var firstCommand = regexp.MustCompile(`tidemark (.*)`)
 func (st status) demandResume(row overview.Row, site string) error {
 	resume := "--context " + site + " mirror resume "
 	resumes := slices.ContainsFunc(st.Attention, func(a overview.Attention) bool {
-		command := firstCommand.FindStringSubmatch(a.Do)
-		return strings.Contains(a.Message, "paused") && command != nil && strings.HasPrefix(command[1], resume)
+		command := firstCommand.FindStringSubmatch(a.Do.String())
+		return strings.Contains(a.Message.String(), "paused") && command != nil && strings.HasPrefix(command[1], resume)
 	})
 	if !resumes {
 		return fmt.Errorf("a replica of %s is paused, but no warning says so and begins with `%s`", row.Directory, resume)

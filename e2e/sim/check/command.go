@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"tidemark/e2e/sim/world"
-	"tidemark/internal/proto/hints"
+	"tidemark/internal/base/prose"
 )
 
 // aftermath is how long after a fault a site may still fail a request.
@@ -69,7 +69,7 @@ func (cmd *command) word(n int) string {
 }
 
 func (cmd *command) String() string {
-	return "`" + cmd.site.Name + ": " + hints.Words(cmd.words...) + "`"
+	return "`" + cmd.site.Name + ": " + prose.Words(cmd.words...) + "`"
 }
 
 // Start starts a command of the operator at a site. The function that it returns waits for the command and its checks.

@@ -75,7 +75,7 @@ func (c *Checker) demandTold(before, after status, messages []string) {
 		} else if last := messages[len(messages)-1]; !strings.Contains(last, name) && !strings.Contains(last, "not fit") {
 			c.fail(wrongMessage, "the last message of %s lacks %s:\n%s", after.site.Name, cause.Condition, last)
 		}
-		if strings.Contains(cause.Command, "mirror peer list") && !strings.Contains(strings.Join(messages, ""), "mirror peer list") {
+		if strings.Contains(cause.Command.String(), "mirror peer list") && !strings.Contains(strings.Join(messages, ""), "mirror peer list") {
 			c.fail(wrongMessage, "%s has not sent that it does not reach its peer: %s", after.site.Name, cause.Message)
 		}
 	}

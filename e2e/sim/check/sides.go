@@ -9,8 +9,8 @@ import (
 	"tidemark/e2e/sim/model"
 	"tidemark/e2e/sim/world"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/hints"
 	"tidemark/internal/recovery/failover"
 	"tidemark/internal/status/overview"
 )
@@ -101,8 +101,8 @@ func (c *Checker) expectChoices(cmd *command) func() {
 		}
 		var offered []*command
 		for _, left := range report.Left {
-			for _, text := range left.Commands {
-				if _, line := hints.FirstLine(text); line != nil {
+			for _, text := range lists.Map(left.Commands, prose.Text.String) {
+				if _, line := firstLine(text); line != nil {
 					offered = append(offered, &command{words: withoutContext(line[len(line)-1].Words)})
 				}
 			}

@@ -11,9 +11,9 @@ import (
 
 	"tidemark/e2e/sim/check"
 	"tidemark/e2e/sim/world"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/nbd/nbdclient"
-	"tidemark/internal/proto/hints"
 )
 
 const (
@@ -56,7 +56,7 @@ func (p *player) startClient(words []string) (wait func() *world.Process, err er
 		if ctx.Err() != nil { // a request that hangs must not pass for one that is refused
 			client.Code = world.Killed
 		}
-		p.world.Logf("client", "`%s` exits with %d\n%s%s", hints.Words(words...), client.Code, &client.Stdout, &client.Stderr)
+		p.world.Logf("client", "`%s` exits with %d\n%s%s", prose.Words(words...), client.Code, &client.Stdout, &client.Stderr)
 	})
 	return func() *world.Process { running.Wait(); return client }, nil
 }

@@ -12,7 +12,7 @@ import (
 	"tidemark/e2e/sim/kernel"
 	"tidemark/e2e/sim/script"
 	"tidemark/e2e/sim/world"
-	"tidemark/internal/proto/hints"
+	"tidemark/internal/base/prose"
 )
 
 func main() {
@@ -58,7 +58,7 @@ func play(k *kernel.Kernel, scenario script.Scenario) {
 		for _, h := range w.Hosts { // last, because a variable may name the host
 			step = step.With(h.Name+"-data", h.Flag("--data"))
 		}
-		w.Logf(fmt.Sprint("line ", step.Line), "> %s", hints.Words(step.Words...))
+		w.Logf(fmt.Sprint("line ", step.Line), "> %s", prose.Words(step.Words...))
 		if err := p.do(step.Words); err != nil {
 			fail(step.Line, "step: "+err.Error())
 		}

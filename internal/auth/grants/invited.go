@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 )
 
 // The roles in which a key can be invited.
@@ -151,12 +152,12 @@ func (v *Invited) Invite(r api.InviteRequest, at events.Instant) (*events.KeyInv
 		return nil, fault.New(fault.Exists, "%s is the name of a built-in key: choose another --name", r.Name)
 	case taken:
 		return nil, fault.New(fault.Exists,
-			"a key named %s exists already: choose another --name, or run `tidemark access revoke %[1]s` first", r.Name)
+			"a key named %s exists already: choose another --name, or run `%s` first", r.Name, hints.Command("access", "revoke", r.Name))
 	case v.keys[r.Key]:
 		return nil, fault.New(fault.Exists, "this key was invited before: each invitation needs a new one")
 	case len(v.admitted) >= InvitedKeysMax:
 		return nil, fault.New(fault.Busy,
-			"the site has %d invited keys, which is the limit: revoke unused ones, see `tidemark access list`", InvitedKeysMax)
+			"the site has %d invited keys, which is the limit: revoke unused ones, see `%s`", InvitedKeysMax, hints.Command("access", "list"))
 	}
 	return &events.KeyInvited{Name: cmp.Or(r.Name, v.nextName(r.Role)), Role: r.Role, Key: r.Key, At: at}, nil
 }
@@ -189,5 +190,5 @@ func (v *Invited) Revocable(r api.RevokeRequest) (events.KeyInvited, error) {
 	case v.names[r.Name]:
 		return f, fault.New(fault.NotFound, "the key %s was revoked already", r.Name)
 	}
-	return f, fault.New(fault.NotFound, "there is no key named %s: see `tidemark access list`", r.Name)
+	return f, fault.New(fault.NotFound, "there is no key named %s: see `%s`", r.Name, hints.Command("access", "list"))
 }

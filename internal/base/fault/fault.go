@@ -8,7 +8,8 @@ package fault
 import (
 	"context"
 	"errors"
-	"fmt"
+
+	"tidemark/internal/base/prose"
 )
 
 // Code names a kind of failure. The list is part of the interface; it only grows.
@@ -47,19 +48,18 @@ const (
 )
 
 // Error is a failure with a code. Its message is one line for the user: what failed and why, and the remedy if one is
-// known.
+// known. The commands of the remedy are values in it.
 type Error struct {
 	Code    Code
 	Reason  Reason
-	Message string
+	Message prose.Text
 	cause   error
 }
 
-// New returns an error with a code; format and args are those of [fmt.Errorf], and a
-// wrapped cause stays reachable.
+// New returns an error with a code; format and args are those of [prose.Errorf], and a wrapped cause stays reachable.
 func New(code Code, format string, args ...any) *Error {
-	err := fmt.Errorf(format, args...)
-	e := &Error{Code: code, Message: err.Error()}
+	err := prose.Errorf(format, args...)
+	e := &Error{Code: code, Message: prose.Of(err)}
 	switch err := err.(type) { //nolint:errorlint // what was wrapped just above
 	case interface{ Unwrap() error }:
 		e.cause = err.Unwrap()
@@ -75,8 +75,11 @@ func (e *Error) Because(reason Reason) *Error {
 	return e
 }
 
-// Error returns the message.
-func (e *Error) Error() string { return e.Message }
+// Error renders the message.
+func (e *Error) Error() string { return e.Message.String() }
+
+// Text returns the message.
+func (e *Error) Text() prose.Text { return e.Message }
 
 // Unwrap returns the cause, if any.
 func (e *Error) Unwrap() error { return e.cause }

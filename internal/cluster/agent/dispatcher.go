@@ -264,11 +264,12 @@ func (r *request) encodeAnswer(mark events.Mark, quiesced bool, err error) []byt
 	var ack events.Fact
 	if r.acquire != nil {
 		ack = &events.AcquireAcknowledged{
-			Assignment: r.assignment, Code: code, Message: message, Diagnosis: hints.Diagnose(err).Encode(), Mark: mark, At: now,
+			Assignment: r.assignment, Code: code, Message: message, Diagnosis: hints.Encode(err), Mark: mark, At: now,
 		}
 	} else {
 		ack = &events.ReleaseAcknowledged{
-			Assignment: r.assignment, Code: code, Message: message, Quiesced: quiesced && err == nil, Mark: mark, At: now,
+			Assignment: r.assignment, Code: code, Message: message, Diagnosis: hints.Encode(err),
+			Quiesced: quiesced && err == nil, Mark: mark, At: now,
 		}
 	}
 	answer, err := events.Marshal(ack)

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/stream/bus"
@@ -45,7 +46,7 @@ func Examine(dir string) (Evidence, error) {
 	// Copies without the marker may be old ones that the volume hides while it is mounted. Only the operator can tell.
 	if errors.Is(err, fs.ErrNotExist) && e.Copies > 0 {
 		return e, fault.New(fault.NotReady, "%s has copies, but not the marker %s. If only that file was lost, run `%s`. Otherwise mount or restore the copies of %s, or if they are gone for good, remove %s",
-			folder, copiesMarker, hints.Words("touch", marker), e.site(), filepath.Join(dir, homeFile))
+			folder, copiesMarker, prose.Words("touch", marker), e.site(), filepath.Join(dir, homeFile))
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return e, fault.New(fault.NotReady, "%s is not the folder that the copies of %s were in, it has no %s: is a volume not mounted? If the copies are gone for good, remove %s, and they are rebuilt where that is possible",

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 )
@@ -60,7 +61,7 @@ const SiteKey = "site"
 
 // newChange returns a change with a hint on how to undo it.
 func newChange(g api.Principal, change string) api.AccessChange {
-	var do string
+	var do prose.Text
 	switch {
 	case g.Kind == api.KindOwnUser && g.Name == SiteKey:
 		do = "stop the process, delete the file of the key in its data folder, and start it; its peers do not know the new one: remove each peer at both sites, and import a new token"

@@ -33,6 +33,7 @@ import (
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
@@ -319,7 +320,8 @@ func (g *Guard) onCaughtUp() {
 	g.current = true
 	g.commit()
 	if wentBack {
-		g.cfg.Log.Error("the site is older than it was: was a backup restored? Peers and keys that were removed since are kept out: see `tidemark access compare`",
+		g.cfg.Log.Error("the site is older than it was: was a backup restored? Peers and keys that were removed since are kept out",
+			"see", hints.Command("access", "compare"),
 			"kept_out", len(g.book.KeptOut))
 	}
 	select {

@@ -238,12 +238,12 @@ func TestGuestbookOfTheLastReleaseKeepsOut(t *testing.T) {
 
 func TestRemedies(t *testing.T) {
 	for _, c := range Compare([]api.Principal{{Kind: api.KindOwnUser, Name: SiteKey, Key: "K2"}}, []api.Principal{{Kind: api.KindOwnUser, Name: SiteKey, Key: "K1"}}) {
-		if !strings.Contains(c.Do, "import a new token") {
+		if !strings.Contains(c.Do.String(), "import a new token") {
 			t.Errorf("the site's key: %q", c.Do)
 		}
 	}
 	for _, c := range Compare(nil, []api.Principal{{Kind: api.KindPeer, Pool: "vms", Name: "west", ID: "1234"}}) {
-		if want := "tidemark mirror peer remove vms 1234"; c.Do != want {
+		if want := "tidemark mirror peer remove vms 1234"; c.Do.String() != want {
 			t.Errorf("a peer that is back: %q, want %q", c.Do, want)
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/bus"
@@ -27,9 +28,10 @@ import (
 // Plan is a planned repair of a site's streams.
 type Plan struct {
 	// Restored describes what is rebuilt, and Lost what cannot be, in one line of text for each item.
-	Restored, Lost []string
-	refills        []rebuiltStream
-	moveAway       []string // folders of copies to move away, so that they are rebuilt from their journals
+	Restored []string
+	Lost     []prose.Text
+	refills  []rebuiltStream
+	moveAway []string // folders of copies to move away, so that they are rebuilt from their journals
 }
 
 // Empty reports whether there is nothing to do.
@@ -230,7 +232,7 @@ func (p *Plan) addRestored(format string, args ...any) {
 }
 
 func (p *Plan) addLost(format string, args ...any) {
-	p.Lost = append(p.Lost, fmt.Sprintf(format, args...))
+	p.Lost = append(p.Lost, prose.Sprintf(format, args...))
 }
 
 // planAutomatic adds to p the rebuilding of each damaged or missing control stream that needs no operator's decision,

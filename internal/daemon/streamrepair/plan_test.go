@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/cluster/site"
 )
 
@@ -60,7 +61,7 @@ func TestDirectoriesFromWhatIsLeft(t *testing.T) {
 	if d := after["gone"]; d == nil || !d.forgotten {
 		t.Errorf("gone: %+v", d)
 	}
-	if after["rumour"] != nil || !strings.Contains(strings.Join(p.Lost, "\n"), "vms/rumour") {
+	if after["rumour"] != nil || !strings.Contains(prose.Join(p.Lost, "\n").String(), "vms/rumour") {
 		t.Errorf("a name without anything: %+v, lost: %q", after["rumour"], p.Lost)
 	}
 	pools := p.refills[slices.IndexFunc(p.refills, func(r rebuiltStream) bool { return r.Name == events.StreamPools })]

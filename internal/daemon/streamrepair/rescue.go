@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/store"
@@ -23,7 +24,7 @@ type Rescue struct {
 	LostNodes   []string           `json:"lost_nodes"`
 	Directories []RescuedDirectory `json:"directories"`
 	// Warnings are about the whole site.
-	Warnings []string `json:"warnings"`
+	Warnings []prose.Text `json:"warnings"`
 	// Kept is the folder to which the node's NATS store moves.
 	Kept string `json:"kept"`
 
@@ -42,9 +43,9 @@ func PlanRescue(ctx context.Context, cfg natsd.Config, data string) (*Rescue, er
 	if err != nil {
 		return nil, err
 	}
-	r := &Rescue{Node: store.Node, Kept: store.OldStore, Directories: []RescuedDirectory{}, Warnings: []string{}, store: store}
+	r := &Rescue{Node: store.Node, Kept: store.OldStore, Directories: []RescuedDirectory{}, Warnings: []prose.Text{}, store: store}
 	for _, stream := range store.Incomplete {
-		r.Warnings = append(r.Warnings, "the last messages of stream "+stream+" cannot be read")
+		r.Warnings = append(r.Warnings, prose.Sprintf("the last messages of stream %s cannot be read", stream))
 	}
 	err = r.repairDraft(ctx, data)
 	if err == nil {
@@ -86,7 +87,7 @@ func (r *Rescue) prepare(ctx context.Context, b *bus.Bus, data string) error {
 	r.Site = c.site.Name
 	r.LostNodes = c.lostNodes()
 	if c.retired[r.Node] {
-		r.Warnings = append(r.Warnings, "node "+r.Node+" was being removed from the site, and is given nothing: start it with another --node")
+		r.Warnings = append(r.Warnings, prose.Sprintf("node %s was being removed from the site, and is given nothing: start it with another --node", r.Node))
 	}
 
 	facts := c.retirementFacts(at)

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/store"
@@ -43,8 +44,8 @@ type RescuedDirectory struct {
 	// false.
 	Missing bool `json:"missing"`
 	// Unreadable is set if the last messages of one of its journals cannot be read. They may hold later entries.
-	Unreadable bool     `json:"unreadable,omitempty"`
-	Notes      []string `json:"notes"`
+	Unreadable bool         `json:"unreadable,omitempty"`
+	Notes      []prose.Text `json:"notes"`
 
 	above        events.Tag
 	moveCopyAway bool
@@ -173,7 +174,7 @@ func (c *cluster) retirementFacts(at events.Instant) map[string][]events.Fact {
 // role and at which position, with notes for the operator on what is lost. e is what the streams and copies show about
 // the directory, and local is the node's own copy and journal.
 func (c *cluster) decide(d *directory, e *evidence, local localData) RescuedDirectory {
-	r := RescuedDirectory{Name: d.name.String(), Role: d.role, Source: local.source(), Notes: []string{}}
+	r := RescuedDirectory{Name: d.name.String(), Role: d.role, Source: local.source(), Notes: []prose.Text{}}
 	r.Unreadable = slices.Contains(c.incomplete, events.JournalStream(d.name, d.id)) ||
 		slices.Contains(c.incomplete, events.LocalStream(d.name, d.id))
 	highest := max(c.tags[d.id], local.end.Position.Tag(), local.copy.Safe.Position.Tag())
@@ -228,7 +229,7 @@ func (c *cluster) decide(d *directory, e *evidence, local localData) RescuedDire
 // howCopiesReturn returns advice on how a rescued directory gets back the copies that it had under its former settings,
 // once the site has more nodes again. If the number of masters came from a default, the advised command does not set
 // that number, because an explicit number would replace the default.
-func howCopiesReturn(name string, had *events.ClusterConfigured) string {
+func howCopiesReturn(name string, had *events.ClusterConfigured) prose.Text {
 	masters := fmt.Sprint(had.Masters)
 	slaves := fmt.Sprint(had.Slaves)
 	switch {
@@ -304,7 +305,7 @@ func (c *cluster) owns(t events.TagClaimed) bool {
 }
 
 func (r *RescuedDirectory) addNote(format string, args ...any) {
-	r.Notes = append(r.Notes, fmt.Sprintf(format, args...))
+	r.Notes = append(r.Notes, prose.Sprintf(format, args...))
 }
 
 // takeOverFacts returns the facts for DIRECTORIES that make the surviving node of a rescue a directory's only host.

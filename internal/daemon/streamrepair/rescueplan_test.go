@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/store"
 )
@@ -66,7 +67,7 @@ func TestARescueAdvisesNoNumberForADefault(t *testing.T) {
 		"/db --slaves 1` restores its slaves": {Masters: 2, Slaves: 1, DefaultMasters: 3},
 	} {
 		d := &directory{name: events.DirectoryName{Pool: "vms", Path: "/db"}, role: events.Master}
-		notes := strings.Join(clusterOf("n1", &had).decide(d, &evidence{}, localData{}).Notes, "\n") + "\n"
+		notes := prose.Join(clusterOf("n1", &had).decide(d, &evidence{}, localData{}).Notes, "\n").String() + "\n"
 		if !strings.Contains(notes, want) {
 			t.Errorf("%+v: %s", had, notes)
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/job"
@@ -89,7 +90,7 @@ func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.T
 			out.Error += "; if no newer snapshot of the whole directory has arrived, check the schedules of its primary"
 		}
 	case out.Error == "":
-		out.Error = s.verified.trouble(p, now)
+		out.Error = prose.Plain(s.verified.trouble(p, now))
 	}
 	if out.Error != "" && out.Diagnosis == nil {
 		// A nil diagnosis would make a reader of release 0.6.0 derive one from the text.

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/feature/backup/choice"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/proto/api"
@@ -41,7 +42,7 @@ func (r *Repository) choose(ctx context.Context, request api.BackupChooseRequest
 		return out, err
 	}
 	if err := s.decide(); err != nil {
-		return out, fmt.Errorf("%w; `%s` shows the backups", err, hints.Command("backup", "list", "--repo", r.name))
+		return out, prose.Errorf("%w; `%s` shows the backups", err, hints.Command("backup", "list", "--repo", r.name))
 	}
 
 	for _, b := range s.chosen {

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store/lineage"
@@ -145,7 +146,7 @@ func (p progress) assess(interval time.Duration, end events.Position, lost func(
 		p.loss = baseLost(p.base)
 	}
 	if p.loss != nil {
-		return &api.ContinuousBackup{Late: true, Error: cmp.Or(p.shipping, p.basing, p.loss).Error()}
+		return &api.ContinuousBackup{Late: true, Error: prose.Of(cmp.Or(p.shipping, p.basing, p.loss))}
 	}
 
 	out := &api.ContinuousBackup{ID: p.moment.ID, Position: p.moment.Position}
@@ -169,11 +170,11 @@ func (p progress) assess(interval time.Duration, end events.Position, lost func(
 	out.Late = tooOld || repositoryGone
 	switch {
 	case out.Late:
-		out.Error = cmp.Or(p.shipping, p.basing, slow).Error()
+		out.Error = prose.Of(cmp.Or(p.shipping, p.basing, slow))
 	case p.basing != nil:
-		out.Error = "make a new base: " + p.basing.Error()
+		out.Error = prose.Sprintf("make a new base: %s", p.basing)
 	case p.removing != nil:
-		out.Error = "check its segments, or remove the expired ones: " + p.removing.Error()
+		out.Error = prose.Sprintf("check its segments, or remove the expired ones: %s", p.removing)
 	}
 	return out
 }

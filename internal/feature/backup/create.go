@@ -3,13 +3,13 @@ package backup
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/feature/fill"
 	"tidemark/internal/proto/api"
@@ -176,7 +176,7 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *task, head repo.Back
 	if fault.CodeOf(err) == fault.NoSpace {
 		if kept := j.repository.giveBack(ctx, opened, head); kept != nil {
 			prune := hints.Command("backup", "prune", "--repo", j.repository.name)
-			err = fmt.Errorf("%w; what it has stored is not freed yet (%w): see `%s`", err, kept, prune)
+			err = prose.Errorf("%w; what it has stored is not freed yet (%w): see `%s`", err, kept, prune)
 		}
 	}
 	if err != nil {

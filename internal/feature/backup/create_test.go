@@ -4,6 +4,7 @@ import (
 	"maps"
 	"testing"
 
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/store"
@@ -19,8 +20,8 @@ func TestWhyOmitted(t *testing.T) {
 }
 
 func TestAdviceForThePrimaryDoesNotAddressTheReplica(t *testing.T) {
-	advice := new(Runner).noSnapshotError().Error()
-	if got := hints.Redirect(advice, func(string, hints.Place) string { return "--context replica" }); got != advice {
+	advice := new(Runner).noSnapshotError()
+	if got := hints.Redirect(prose.Of(advice), func(hints.Step) string { return "--context replica" }); got != advice.Error() {
 		t.Error(got)
 	}
 }

@@ -2,20 +2,21 @@ package backup
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/host/repair"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/store"
 )
 
 // errRestoring means that a shipper waits. It is no failure.
-var errRestoring = errors.New("it waits for the end of a restore, because no guest has seen the states in between: `tidemark job list`")
+var errRestoring = prose.Errorf("it waits for the end of a restore, because no guest has seen the states in between: `%s`", hints.Command("job", "list"))
 
 // restoreAround returns the restore that had begun, and not ended, at an applied position.
 func restoreAround(st *store.Store, at events.Position) (store.Job, bool) {

@@ -18,6 +18,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/processors"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/job"
@@ -417,7 +418,7 @@ func (r *Repository) Remove(ctx context.Context, request api.BackupRemoveRequest
 		result.Versioned = err == nil && r.keepsVersions(ctx)
 	}
 	if err != nil && len(result.Removed) > 0 {
-		err = fmt.Errorf("%w; removed so far: %.200s; `%s` frees the space",
+		err = prose.Errorf("%w; removed so far: %.200s; `%s` frees the space",
 			err, strings.Join(result.Removed, ", "), hints.Command("backup", "prune", "--repo", r.name))
 	}
 	return result, err

@@ -18,6 +18,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/backup/repo"
@@ -262,7 +263,7 @@ func (r *Runner) knownRepository(name string) (*Repository, error) {
 	if found := r.cfg.Repositories.get(name); found != nil {
 		return found, nil
 	}
-	remedy := cmp.Or(r.cfg.Repositories.problem(name), hints.AddRepository(name))
+	remedy := cmp.Or(prose.Plain(r.cfg.Repositories.problem(name)), hints.AddRepository(name))
 	return nil, fault.New(fault.NotFound, "node %s, which hosts %s, %w %.80q: %s",
 		r.cfg.Node, r.cfg.Directory, errUnknownRepository, name, remedy)
 }
@@ -341,12 +342,12 @@ func (r *Runner) recordJob(j api.Job) {
 	detail := fmt.Sprintf("%s: %s", j.Ending, j.Type)
 	switch {
 	case j.Error != "":
-		detail += ": " + j.Error
+		detail += ": " + j.Error.String()
 	case j.Type == events.JobBackup && len(j.Backup.Omitted) > 0:
 		detail += fmt.Sprintf(": without %.200s", strings.Join(j.Backup.Omitted, ", "))
 	}
 	r.cfg.Emit("", events.JobEnded, detail)
 	if j.Error != "" && j.Type == events.JobBackup {
-		r.cfg.Emit(j.Backup.Repo, events.BackupFailed, j.Error)
+		r.cfg.Emit(j.Backup.Repo, events.BackupFailed, j.Error.String())
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -100,10 +101,10 @@ func (r *Runner) reportLoss(ctx context.Context, j *task, work *restoration, kno
 	case work.salvage:
 		return loss
 	case work.resumable:
-		return fmt.Errorf("%w; add --skip-damaged for the last whole backup or moment, or restore all that is readable with `%s`", loss,
+		return prose.Errorf("%w; add --skip-damaged for the last whole backup or moment, or restore all that is readable with `%s`", loss,
 			hints.Command("backup", "restore", work.id, r.cfg.Directory.String(), "--salvage", "--repo", name))
 	case errors.Is(loss, repo.ErrArchived):
 		return fmt.Errorf("%w; until then, --salvage restores the rest", loss)
 	}
-	return fmt.Errorf("%w; add --salvage to restore all that is readable, or look for a whole backup with `%s`", loss, verify)
+	return prose.Errorf("%w; add --salvage to restore all that is readable, or look for a whole backup with `%s`", loss, verify)
 }

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
@@ -201,7 +202,7 @@ func (r *Runner) PreviewBackupOnly(ctx context.Context, request api.ScheduleCrea
 	plan := Plan{Name: request.Name, Settings: request.Settings, BackupOnly: true}
 	out.RemovedBackups, out.LastBackupOf, err = r.Preview(ctx, plan, 0)
 	if err != nil {
-		out.Error = err.Error()
+		out.Error = prose.Of(err)
 	}
 	return out, nil
 }
@@ -249,7 +250,7 @@ func (r *Runner) RunBackupOnly(ctx context.Context, request api.ScheduleRequest)
 	if request.DryRun {
 		out.RemovedBackups, out.LastBackupOf, err = r.Preview(ctx, p, due)
 		if err != nil {
-			out.Error = err.Error()
+			out.Error = prose.Of(err)
 		}
 	}
 	return out, nil

@@ -53,7 +53,7 @@ func TestWhenABackupIsOverdue(t *testing.T) {
 		made := events.InstantOf(start)
 		s.listed = s.listed.update("r", s.calendar, []repo.Backup{{ID: "b", Time: made, Scheduled: repo.Scheduled{Due: made}}}, start)
 		c.state(s)
-		if got := s.assess(p, s.listed.backups[0], none, start.Add(c.after)); got.Overdue != c.wanted || !strings.Contains(got.Error, c.why) || (got.Error == "") != (c.why == "") {
+		if got := s.assess(p, s.listed.backups[0], none, start.Add(c.after)); got.Overdue != c.wanted || !strings.Contains(got.Error.String(), c.why) || (got.Error == "") != (c.why == "") {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}

@@ -152,7 +152,7 @@ func TestAgeOfTheNewestMoment(t *testing.T) {
 		}
 		s.shipBlock(0)
 		s.pass(time.Minute)
-		if got := s.status(); !got.Late || got.AgeSeconds < 70 || got.AgeSeconds > 80 || !strings.Contains(got.Error, "away") {
+		if got := s.status(); !got.Late || got.AgeSeconds < 70 || got.AgeSeconds > 80 || !strings.Contains(got.Error.String(), "away") {
 			s.Errorf("70 s after a write: %+v", got)
 		}
 		s.bucket.set(noOutage)

@@ -39,7 +39,7 @@ func TestScheduledVerificationReportsALostBaseUntilItIsBackOrRemoved(t *testing.
 			s.kill()
 			s.start()
 			s.pass(time.Minute)
-			if last := s.runner.LastOf("s"); !strings.Contains(last.Error, "backups/*-"+run) {
+			if last := s.runner.LastOf("s"); !strings.Contains(last.Error.String(), "backups/*-"+run) {
 				s.Errorf("while it is lost: %+v", last)
 			}
 			if removes {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -63,7 +64,7 @@ func describe(name string, j jobRecord, reports []Report) api.Job {
 		Ending:    j.Ending,
 		End:       1,
 		Bandwidth: j.Bandwidth,
-		Error:     j.Error,
+		Error:     prose.Read(j.Error),
 		Created:   j.Created,
 		Ended:     j.Ended,
 		Automatic: j.Automatic,

@@ -353,7 +353,7 @@ func TestErrorThatIsNoDamageFailsTheJob(t *testing.T) {
 		n1, n2 := newSeat(t, "n1"), newSeat(t, "n2")
 		n2.failing.Store(true)
 		n1.lead(n2.follow()).scrub(0)
-		if j, _ := n1.await(); j.Ending != events.JobFailed || !strings.Contains(j.Error, "n2") || j.Scrub.DamagedBlocks != 0 || n1.status().Last != nil {
+		if j, _ := n1.await(); j.Ending != events.JobFailed || !strings.Contains(j.Error.String(), "n2") || j.Scrub.DamagedBlocks != 0 || n1.status().Last != nil {
 			t.Errorf("%+v", j)
 		}
 		n1.scrub(0)

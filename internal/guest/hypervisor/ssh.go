@@ -13,7 +13,7 @@ import (
 
 	"github.com/digitalocean/go-libvirt"
 
-	"tidemark/internal/proto/hints"
+	"tidemark/internal/base/prose"
 )
 
 // dialSSH connects to a host's libvirt through the ssh program, as virsh does, and kills that program when ctx ends.
@@ -71,9 +71,9 @@ func sshArguments(u *url.URL) []string {
 	if query.Get("no_verify") == "1" {
 		args = append(args, "-oStrictHostKeyChecking=no")
 	}
-	relay := hints.Words("virt-ssh-helper", string(libvirt.RemoteURI(u)))
+	relay := prose.Words("virt-ssh-helper", string(libvirt.RemoteURI(u)))
 	if query.Has("socket") {
-		relay = hints.Words("nc", "-U", query.Get("socket"))
+		relay = prose.Words("nc", "-U", query.Get("socket"))
 	}
 	return append(args, "--", u.Hostname(), relay)
 }

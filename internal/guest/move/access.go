@@ -10,9 +10,9 @@ import (
 	"syscall"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/selinux"
-	"tidemark/internal/proto/hints"
 )
 
 // denial is what is known of a qemu that may not open the gateway's socket.
@@ -75,7 +75,7 @@ func (d denial) advice() string {
 		causes = append(causes, "a running qemu gets no new groups, so make its user the socket's owner, "+forGood)
 	case !d.ownsSocket:
 		causes = append(causes, fmt.Sprintf("a running qemu gets no new groups, so admit its user: now as with `%s`, and for good %s",
-			hints.Words("chown", d.User, d.socket), forGood))
+			prose.Words("chown", d.User, d.socket), forGood))
 	}
 	if d.AppArmor {
 		causes = append(causes, "AppArmor must allow qemu the socket, which tidemark-kvm-setup arranges")

@@ -14,12 +14,12 @@ import (
 	"libvirt.org/go/libvirtxml"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/device"
 	"tidemark/internal/guest"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/record"
-	"tidemark/internal/proto/hints"
 )
 
 // Progress shows how far the copies are.
@@ -45,7 +45,7 @@ type Result struct {
 	Directory string        `json:"directory"` // empty if a release finds the domain unprotected
 	Moved     []Moved       `json:"moved"`
 	Skipped   []record.Skip `json:"skipped_disks,omitempty"`
-	Warnings  []string      `json:"warnings,omitempty"`
+	Warnings  []prose.Text  `json:"warnings,omitempty"`
 }
 
 // Moved is a disk that has moved. Its old place keeps the data that it had then.
@@ -123,7 +123,7 @@ func (o Options) run(ctx context.Context, f func(*mover) error) (Result, error) 
 }
 
 func (m *mover) warnf(format string, args ...any) {
-	m.result.Warnings = append(m.result.Warnings, fmt.Sprintf(format, args...))
+	m.result.Warnings = append(m.result.Warnings, prose.Sprintf(format, args...))
 }
 
 // look asks libvirt for the domain's state, its live description, and its definition for the next start.
@@ -226,7 +226,7 @@ func (m *mover) checkDomain(ctx context.Context) error {
 		return err
 	}
 
-	virsh := func(command string) string { return hints.Words("virsh", command, m.Domain) }
+	virsh := func(command string) string { return prose.Words("virsh", command, m.Domain) }
 	switch {
 	case !persistent:
 		return fault.New(fault.Busy, "%s is transient: first give the output of `%s` to `virsh define`", m.Domain, virsh("dumpxml"))

@@ -11,6 +11,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/device"
 	"tidemark/internal/guest"
 	"tidemark/internal/guest/definition"
@@ -236,7 +238,7 @@ func (p *protector) checkDirectory(ctx context.Context, v view) error {
 		return nil
 	case unlabelled && stored.Phase == record.Protected && !slices.ContainsFunc(v.live.Devices.Disks, p.holds):
 		return fault.New(fault.Exists, "%s already has the disks of %s, and this definition names others, which may be older: compare `%s` and `%s`, or choose another directory",
-			p, p.Domain, hints.Words("virsh", "domblklist", p.Domain), hints.Command("image", "list", p.String()))
+			p, p.Domain, prose.Words("virsh", "domblklist", p.Domain), hints.Command("image", "list", p.String()))
 	}
 	if err := p.Disks.CheckReplacements(ctx, p.domain, stored); err != nil {
 		return err
@@ -403,7 +405,7 @@ func (p *protector) reattach(ctx context.Context) error {
 			p.warnf("%s gets its new attachment when the guest is next shut down and started", d.Target.Dev)
 		}
 	}
-	p.result.Warnings = slices.Concat(p.result.Warnings, leftOut(v.live, p.holds), p.Attach.limits())
+	p.result.Warnings = slices.Concat(p.result.Warnings, lists.Map(leftOut(v.live, p.holds), prose.Plain), lists.Map(p.Attach.limits(), prose.Plain))
 	return nil
 }
 
@@ -418,7 +420,7 @@ func (a Attachment) limits() []string {
 // unpaused returns warnings for the protected disks whose I/O errors would reach the guest instead of pausing it. Each
 // says when that happens, and what to do. waits is set if the guest's requests wait through a restart of the gateway,
 // so that only a long outage causes errors.
-func (v view) unpaused(protected func(disk) bool, waits bool) (notes []string) {
+func (v view) unpaused(protected func(disk) bool, waits bool) (notes []prose.Text) {
 	risk := "a restart of the gateway or a long outage gives the guest I/O errors"
 	if waits {
 		risk = "a long outage gives the guest I/O errors"
@@ -431,12 +433,13 @@ func (v view) unpaused(protected func(disk) bool, waits bool) (notes []string) {
 		case !protected(d):
 		case pauses(d) && pauses(diskOf(v.live, target)): // it pauses now, and after the next start
 		case pauses(d): // only after the next start
-			notes = append(notes, fmt.Sprintf("libvirt cannot change the error policy of a running guest, so it is exposed: %s until you run `%s`, or shut it down and start it",
+			notes = append(notes, prose.Sprintf("libvirt cannot change the error policy of a running guest, so it is exposed: %s until you run `%s`, or shut it down and start it",
 				risk, hints.Reload(v.next.Name)))
 		case d.Driver.ErrorPolicy != "stop" && guest.OwnsPolicy(v.text, target):
-			notes = append(notes, "nothing at this host resumes a paused guest, so "+risk+": start tidemark-guest-watch.service, and run this command again")
+			notes = append(notes, prose.Sprintf("nothing at this host resumes a paused guest, so %s: start tidemark-guest-watch.service, and run this command again",
+				risk))
 		default:
-			notes = append(notes, target+" keeps its own error policy, so "+risk+": remove that from the definition to make it a pause")
+			notes = append(notes, prose.Sprintf("%s keeps its own error policy, so %s: remove that from the definition to make it a pause", target, risk))
 		}
 	}
 	return slices.Compact(notes)

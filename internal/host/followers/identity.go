@@ -7,9 +7,9 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
 )
 
@@ -101,5 +101,5 @@ func (t *Tracker) CheckRepairer(ctx context.Context, pool, site string) error {
 		return nil
 	}
 	return fault.New(fault.Denied, "site %s takes no blocks from site %s, unless you run `%s` there",
-		t.node.Site.Name, peer.Site, hints.Words("mirror", "peer", "set", pool, peer.Site, "--accept-repairs"))
+		t.node.Site.Name, peer.Site, prose.Words("mirror", "peer", "set", pool, peer.Site, "--accept-repairs"))
 }

@@ -4,13 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -187,7 +187,7 @@ func (r *Repairer) Read(ctx context.Context, read func() error) error {
 			r.failed.Add(1)
 			// Include only the text of the repair's error. Its code could be a timeout, which would make a gateway repeat the
 			// read forever.
-			return fmt.Errorf("%w; not repaired: %s", err, result.Why.Error())
+			return prose.Errorf("%w; not repaired: %s", err, result.Why)
 		}
 	}
 	return nil

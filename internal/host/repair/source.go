@@ -167,7 +167,7 @@ func (e silenceError) Error() string {
 	if rpc.IsNoResponder(e.cause) {
 		return ErrNoAnswer.Error()
 	}
-	return "it cannot be reached: " + peers.Cause(e.cause)
+	return "it cannot be reached: " + peers.Cause(e.cause).String()
 }
 
 func (e silenceError) Unwrap() []error { return []error{ErrNoAnswer, e.cause} }

@@ -269,11 +269,6 @@ func (j *Journal) refreshHead() (head []byte, last uint64) {
 	return j.head, j.last
 }
 
-// Feeds reports whether a follower has a feed of heads.
-func (j *Journal) Feeds(follower string) bool {
-	return j.any(func(f *feed) bool { return !f.carriesMessages && f.follower == follower })
-}
-
 // LastSeen returns when a follower was last seen; zero if it had no feed recently.
 func (j *Journal) LastSeen(follower string) (seen time.Time) {
 	j.mu.Lock()

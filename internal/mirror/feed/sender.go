@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/memory"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -146,7 +147,7 @@ func (s *sender) end(f *feed, why *fault.Error) {
 
 // encodeRefusal encodes the error that ends a feed.
 func encodeRefusal(why *fault.Error) []byte {
-	data, _ := json.Marshal(rpc.Refusal{Code: why.Code, Message: why.Error(), Reason: fault.ReasonOf(why)}) // strings always encode
+	data, _ := json.Marshal(rpc.Refusal{Code: why.Code, Message: prose.Of(why), Reason: fault.ReasonOf(why)}) // strings always encode
 	return data
 }
 

@@ -23,6 +23,7 @@ import (
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
@@ -262,23 +263,23 @@ func (d *visitDialer) Dial(network, address string) (net.Conn, error) {
 }
 
 // Cause returns in a few words why a site does not reply, without the address and the wrapping errors.
-func Cause(err error) string {
+func Cause(err error) prose.Text {
 	if errno, ok := errors.AsType[syscall.Errno](err); ok && errors.As(err, new(*net.OpError)) {
-		return errno.Error()
+		return prose.Of(errno)
 	}
 	if failed, ok := errors.AsType[*net.DNSError](err); ok {
-		return failed.Err
+		return prose.Plain(failed.Err)
 	}
 	switch {
 	case errors.Is(err, nats.ErrNoServers): // nats.go returns it for a refused connection
-		return syscall.ECONNREFUSED.Error()
+		return prose.Of(syscall.ECONNREFUSED)
 	case rpc.IsNoResponder(err):
 		return "its NATS server runs, but no service answers"
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled),
 		errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, nats.ErrTimeout):
 		return "no answer"
 	}
-	return err.Error()
+	return prose.Of(err)
 }
 
 // signedBytes returns the bytes that a site signs, with its key, for a request to another site. The NATS permissions

@@ -2,6 +2,7 @@ package api
 
 import (
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
 )
@@ -102,8 +103,8 @@ type LastBackup struct {
 	// AgeUnknown is set if a wrong clock has stamped it, and AgeSeconds is only the least that it can be.
 	AgeUnknown bool `json:"age_unknown,omitempty"`
 	// Overdue is set while the schedule cannot make backups. Error says why, or else what else it cannot do.
-	Overdue bool   `json:"overdue,omitempty"`
-	Error   string `json:"error,omitempty"`
+	Overdue bool       `json:"overdue,omitempty"`
+	Error   prose.Text `json:"error,omitempty"`
 	// Untried is set from the directory's opening until the schedule has first succeeded or failed.
 	Untried bool `json:"untried,omitempty"`
 	BackupCoverage
@@ -122,8 +123,8 @@ type ContinuousBackup struct {
 	// the lag that it has made up since.
 	AgeSeconds float64 `json:"age_seconds"`
 	// Late is set while the interval is not kept. Error says why, or else what else fails.
-	Late  bool   `json:"late,omitempty"`
-	Error string `json:"error,omitempty"`
+	Late  bool       `json:"late,omitempty"`
+	Error prose.Text `json:"error,omitempty"`
 }
 
 // BackupImage is an image in a backup.

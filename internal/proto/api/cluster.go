@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quorum"
 	"tidemark/internal/proto/rpc"
 )
@@ -30,7 +31,7 @@ type ClusterSettings struct {
 // ClusterSetReply has the settings in force, and warnings for the operator.
 type ClusterSetReply struct {
 	Cluster
-	Warnings []string `json:"warnings,omitempty"`
+	Warnings []prose.Text `json:"warnings,omitempty"`
 }
 
 // Cluster describes the copies of a directory at the site's nodes, and their quorum.
@@ -84,7 +85,7 @@ type Member struct {
 	// replied.
 	Position events.Position `json:"position"`
 	State    MemberState     `json:"state"`
-	Error    string          `json:"error"`
+	Error    prose.Text      `json:"error"`
 	// Leaving is set if its copy will be removed once another has replaced it.
 	Leaving bool `json:"leaving,omitempty"`
 	// Removed is set if its node was removed from the site, and can never return.

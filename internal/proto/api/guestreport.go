@@ -3,6 +3,7 @@ package api
 import (
 	"time"
 
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/rpc"
 )
 
@@ -70,8 +71,8 @@ type Hypervisor struct {
 
 // GuestTrouble is a condition that a hypervisor has found.
 type GuestTrouble struct {
-	Condition string `json:"condition"`
-	Detail    string `json:"detail,omitempty"`
+	Condition string     `json:"condition"`
+	Detail    prose.Text `json:"detail,omitempty"`
 }
 
 // GuestStatus is what a site knows of a directory's guest.

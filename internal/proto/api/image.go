@@ -6,6 +6,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
 )
 
@@ -227,8 +228,8 @@ func (t Trash) Find(directory events.DirectoryName, name string) (RemovedImage, 
 	}
 	switch len(found) {
 	case 0:
-		return RemovedImage{}, fault.New(fault.NotFound, "no removed image %s is kept here: `tidemark mirror trash list %s` shows what is",
-			directory.Join(name), directory)
+		return RemovedImage{}, fault.New(fault.NotFound, "no removed image %s is kept here: `%s` shows what is",
+			directory.Join(name), hints.Command("mirror", "trash", "list", directory.String()))
 	case 1:
 		return found[0], nil
 	}

@@ -3,6 +3,7 @@ package api
 import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/rpc"
 )
 
@@ -34,7 +35,7 @@ type Job struct {
 	ReadyAt   *events.Position `json:"ready_at"`  // null: it was never ready
 	Bandwidth uint64           `json:"bandwidth"` // bytes per second; 0: no limit
 	// Error is what paused the job or made it fail. Code distinguishes lack of space from other errors.
-	Error   string             `json:"error"`
+	Error   prose.Text         `json:"error"`
 	Code    fault.Code         `json:"code,omitempty"`
 	OnError events.ErrorPolicy `json:"on_error,omitempty"`
 	// Base is the snapshot or the parent that a commit merges into, Top the snapshot that it merges from.

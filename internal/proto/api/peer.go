@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/rpc"
 )
 
@@ -132,7 +133,7 @@ type PeerListing struct {
 	Site        string          `json:"site"`
 	Directories []PeerDirectory `json:"directories"`
 	// Error is why the peer has given no list.
-	Error string `json:"error,omitempty"`
+	Error prose.Text `json:"error,omitempty"`
 }
 
 // PeerDirectory is a directory in a peer's map.
@@ -194,7 +195,7 @@ type Reach struct {
 	Failures   uint64         `json:"failures"`   // how often contact was lost
 	Recoveries uint64         `json:"recoveries"` // how often it came back
 	// Error is why the peer is not reached.
-	Error string `json:"error,omitempty"`
+	Error prose.Text `json:"error,omitempty"`
 	// BackError is why the peer, by its own report, cannot reach this site. BackURL is the address that it tried.
 	BackError string `json:"back_error,omitempty"`
 	BackURL   string `json:"back_url,omitempty"`

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
 )
@@ -164,7 +165,7 @@ const ScrubEveryMin = time.Second
 // PoolSetReply has the settings in force, and warnings for the operator.
 type PoolSetReply struct {
 	Pool
-	Warnings []string `json:"warnings,omitempty"`
+	Warnings []prose.Text `json:"warnings,omitempty"`
 }
 
 // PoolFilter selects one pool, or all of them when empty.
@@ -199,7 +200,7 @@ type Directory struct {
 	Promoting bool `json:"promoting,omitempty"`
 	// Error is the last failed acquire or release of the directory, if the next one
 	// has not succeeded yet.
-	Error string `json:"error,omitempty"`
+	Error prose.Text `json:"error,omitempty"`
 	Following
 	// WhenAway is set for a directory that is synchronous while it is primary here.
 	WhenAway events.WhenAway `json:"when_away,omitempty"`
@@ -254,7 +255,7 @@ type OldCopy struct {
 	// Since is when the map named the node that the directory is at now.
 	Since UnixTime `json:"since"`
 	// Needed is why the copy must not be deleted now. If Needed is empty, the node may be asked to delete the copy.
-	Needed string `json:"needed,omitempty"`
+	Needed prose.Text `json:"needed,omitempty"`
 }
 
 // Discard asks for a node's old copy of a directory to be deleted.
@@ -317,7 +318,7 @@ type PeerCopy struct {
 	// Position is how far that site's journal of the directory reaches. It is set only for a replica or a replaced primary.
 	Position events.Mark `json:"position"`
 	// Error is why the site is unreachable, or cannot report its position.
-	Error string `json:"error,omitempty"`
+	Error prose.Text `json:"error,omitempty"`
 }
 
 // IsPrimary reports whether the site has answered that it is the directory's primary.
@@ -432,14 +433,14 @@ type AvailableDirectory struct {
 	Site      string `json:"site"`      // where it is primary; empty: at no reachable site
 	Followed  bool   `json:"followed"`  // here
 	// Reason is why it is not followed.
-	Reason string `json:"reason,omitempty"`
+	Reason prose.Text `json:"reason,omitempty"`
 	// RemovedHere is set if this site leaves it out on purpose.
 	RemovedHere bool `json:"removed_here,omitempty"`
 	// Followers are the sites that follow it, according to the reachable sites.
 	Followers []string `json:"followers"`
 	// Tree is the followed tree that contains it.
-	Tree  string `json:"tree,omitempty"`
-	Error string `json:"error,omitempty"`
+	Tree  string     `json:"tree,omitempty"`
+	Error prose.Text `json:"error,omitempty"`
 }
 
 // SharedFilter is a [PoolFilter] with further fields.
@@ -469,12 +470,4 @@ type SiteState interface {
 	PoolList() []Pool
 	PeerList(pool string) ([]Peer, error)
 	DirectoryList(pool string, now events.Instant) ([]Directory, error)
-}
-
-// ReasonRemovedHere begins the [AvailableDirectory.Reason] of a directory that this site leaves out on purpose.
-const ReasonRemovedHere = "it was removed here"
-
-// IsRemovedHere reports whether RemovedHere is set, or Reason says so.
-func (d AvailableDirectory) IsRemovedHere() bool {
-	return d.RemovedHere || strings.HasPrefix(d.Reason, ReasonRemovedHere)
 }

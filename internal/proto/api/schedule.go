@@ -2,6 +2,7 @@ package api
 
 import (
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
 )
@@ -73,8 +74,8 @@ type Schedule struct {
 	// Next is the time that it runs for next. For its primary's schedules, a replica reports neither this nor Overdue.
 	Next events.Instant `json:"next,omitempty"`
 	// Overdue is set while a snapshot that is due cannot be taken, and Error then says why.
-	Overdue bool   `json:"overdue,omitempty"`
-	Error   string `json:"error,omitempty"`
+	Overdue bool       `json:"overdue,omitempty"`
+	Error   prose.Text `json:"error,omitempty"`
 	// Unfrozen says why the last run could not freeze its snapshot. Only the owner reports it.
 	Unfrozen string `json:"unfrozen,omitempty"`
 	// Diagnosis is that of Error.

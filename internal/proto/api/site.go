@@ -3,6 +3,7 @@ package api
 import (
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/rpc"
 )
 
@@ -154,8 +155,8 @@ type AccessChange struct {
 	Principal
 	Change string `json:"change"` // added, missing or rekeyed
 	// KeptOut is set if the site refuses the user until an operator accepts it.
-	KeptOut bool   `json:"kept_out,omitempty"`
-	Do      string `json:"do"`
+	KeptOut bool       `json:"kept_out,omitempty"`
+	Do      prose.Text `json:"do"`
 }
 
 // Requests that the notifier service serves.

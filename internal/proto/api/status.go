@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
 )
@@ -79,7 +80,7 @@ type Report struct {
 	// Standbys are those of a replayer's standbys that have or had damaged blocks, by directory.
 	Standbys map[events.DirectoryID]BadBlocks `json:"standby_damage,omitempty"`
 	// Needed is why the old copy in the request must stay. It is empty if the copy may be deleted.
-	Needed string `json:"needed,omitempty"`
+	Needed prose.Text `json:"needed,omitempty"`
 	// Disk is the node's fullest disk, or nil if it is unknown.
 	Disk *Disk `json:"disk,omitempty"`
 	// NATSFaults are those that the host's process has found.
@@ -197,7 +198,7 @@ type Outage struct {
 	// Site is the primary, or a site on the way to it; empty if it is not known.
 	Site  string         `json:"site"`
 	Since events.Instant `json:"since"`
-	Cause string         `json:"cause,omitempty"` // of the last attempt to reach it
+	Cause prose.Text     `json:"cause,omitempty"` // of the last attempt to reach it
 	// Relay is set if Site is seen only through this other site, which may itself have stopped following.
 	Relay string `json:"relay,omitempty"`
 }
@@ -244,8 +245,8 @@ type Status struct {
 	Broken bool `json:"broken,omitempty"`
 	// State is, at the owner, a state of services/journal, or full in place of ready while writers wait for space. At a
 	// follower it is a state of services/replayer, or stalled.
-	State string `json:"state"`
-	Error string `json:"error,omitempty"`
+	State string     `json:"state"`
+	Error prose.Text `json:"error,omitempty"`
 	// Place is the copy's place in the queue for syncs, starting at 1, or zero if it is not queued.
 	Place int `json:"place_in_line,omitempty"`
 	// FullDisk names the disk of the host's node that has no space for writes, or is empty.

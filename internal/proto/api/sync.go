@@ -5,6 +5,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
 )
@@ -262,7 +263,7 @@ type Mismatch struct {
 	Repaired bool        `json:"repaired"`
 	Damaged  DamagedSide `json:"damaged,omitempty"`
 	// Detail is which metadata differ, or why the mismatch could not be repaired.
-	Detail string `json:"detail,omitempty"`
+	Detail prose.Text `json:"detail,omitempty"`
 }
 
 // DamagedSide says which side of a [Mismatch] is damaged: one whose blocks are bad, or unproven where the other's are

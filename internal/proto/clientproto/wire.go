@@ -32,6 +32,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/record"
 	"tidemark/internal/proto/clienttable"
 )
@@ -258,7 +259,7 @@ func (r *reader) check() error {
 // error reads what [appendError] has appended.
 func (r *reader) error() error {
 	if code := r.Text(); code != "" {
-		return &fault.Error{Code: fault.Code(code), Message: r.Text()}
+		return &fault.Error{Code: fault.Code(code), Message: prose.Read(r.Text())}
 	}
 	return nil
 }

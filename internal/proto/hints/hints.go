@@ -5,8 +5,7 @@
 // Advice is a value: a [Remedy] has a purpose, steps with their sites, and what they give up. Code decides by those, and
 // renders text last. An error gets remedies from [Errorf], and takes them to another process as a [Diagnosis].
 //
-// A service knows neither the reader's keys nor the reader's contexts. The program that shows a text adds them with
-// [Redirect].
+// In a sentence, a command is part of a [prose.Text]. The program that shows it adds the reader's context with [Redirect].
 package hints
 
 import (
@@ -14,7 +13,7 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/redact"
 )
 
@@ -96,7 +95,7 @@ func ReplaceNamesake(name events.DirectoryName, there Place, self string) Step {
 
 // Kept returns advice about the copy that a site keeps after its replica was removed: how to bring it back, and how to
 // delete it.
-func Kept(name events.DirectoryName) string {
+func Kept(name events.DirectoryName) prose.Text {
 	directory := Place{}.NameOf(name)
 	add := Command("mirror", "add", directory)
 	remove := Command("mirror", "remove", "--force", directory)
@@ -109,40 +108,18 @@ func ResetLocal(name events.DirectoryName) Step {
 }
 
 // Command returns a command that names no site. It is meant for the site that prints it: see [Redirect].
-func Command(words ...string) string { return Place{}.Command(words...) }
+func Command(words ...string) prose.Text { return Place{}.Command(words...) }
 
-// Command returns a shell command that addresses the site. If the site's URL is unknown, the command names the site
+// Command returns a command that addresses the site. If the site's URL is unknown, the command names the site
 // with --only-at, so that every other site rejects it.
-func (p Place) Command(words ...string) string {
-	return join(" ", "tidemark", p.Flags(), Words(words...))
-}
+func (p Place) Command(words ...string) prose.Text { return p.command(words).Text() }
 
 // Flags returns the flags with which a command addresses the site, for a shell. They are empty for the zero Place.
-func (p Place) Flags() string {
-	switch {
-	case p.URL != "":
-		return Words(urlFlag, redact.URL(p.URL))
-	case p.Site != "":
-		return Words(siteFlag, p.Site)
-	}
-	return ""
-}
+func (p Place) Flags() string { return p.command(nil).Flags() }
 
-// Words quotes words for a shell, and joins them.
-func Words(words ...string) string {
-	all := lists.Map(words, quoted)
-	return strings.Join(all, " ")
-}
-
-// quoted quotes a word for a shell, if necessary.
-func quoted(word string) string {
-	plain := func(r rune) bool {
-		isLetter := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z')
-		isDigit := r >= '0' && r <= '9'
-		return isLetter || isDigit || strings.ContainsRune("_@%+=:,./-", r)
+func (p Place) command(words []string) prose.Command {
+	if p.URL != "" {
+		return prose.Command{URL: redact.URL(p.URL), Words: words}
 	}
-	if word != "" && strings.TrimFunc(word, plain) == "" {
-		return word
-	}
-	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+	return prose.Command{Site: p.Site, Words: words}
 }

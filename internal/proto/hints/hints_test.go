@@ -2,10 +2,10 @@ package hints
 
 import (
 	"fmt"
-	"os/exec"
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 )
 
 func TestKeep(t *testing.T) {
@@ -36,30 +36,20 @@ func TestKeep(t *testing.T) {
 func TestSaidTo(t *testing.T) {
 	for _, c := range []struct{ url, text, want string }{
 		{"nats://w:4222", "mend it, then: tidemark mirror resync vms/a", "mend it, then: tidemark --nats-url nats://w:4222 mirror resync vms/a"},
-		{"nats://w:4222", "`" + Command("dir", "remove", "vms/a b") + "`, or tidemark status", "`tidemark --nats-url nats://w:4222 dir remove 'vms/a b'`, or tidemark --nats-url nats://w:4222 status"},
+		{"nats://w:4222", "`" + Command("dir", "remove", "vms/a b").String() + "`, or tidemark status", "`tidemark --nats-url nats://w:4222 dir remove 'vms/a b'`, or tidemark --nats-url nats://w:4222 status"},
 		{"nats://w:4222", "tidemark --nats-url nats://e:4222 mirror resync vms/a", "tidemark --nats-url nats://e:4222 mirror resync vms/a"},
-		{"nats://w:4222", Command("cluster", "status", "vms/a"), "tidemark --nats-url nats://w:4222 cluster status vms/a"},
+		{"nats://w:4222", Command("cluster", "status", "vms/a").String(), "tidemark --nats-url nats://w:4222 cluster status vms/a"},
 		{"nats://w:4222", "start a node: tidemark serve", "start a node: tidemark serve"},
-		{"nats://w:4222", Command("client", "evict", "vms/a"), "tidemark --nats-url nats://w:4222 client evict vms/a"},
+		{"nats://w:4222", Command("client", "evict", "vms/a").String(), "tidemark --nats-url nats://w:4222 client evict vms/a"},
 		{"nats://w:4222", "`tidemark cluster rescue --data d`", "`tidemark cluster rescue --data d`"},
 		{"nats://w:4222", "tidemark status --context east", "tidemark status --context east"},
 		{"nats://w:4222", "tidemark --only-at east status", "tidemark --only-at east status"},
 		{"nats://w:4222", "vms/my tidemark status is full", "vms/my tidemark status is full"},
-		{"nats://w:4222", Command("dir", "remove", "vms/it's a tidemark job"), `tidemark --nats-url nats://w:4222 dir remove 'vms/it'\''s a tidemark job'`},
+		{"nats://w:4222", Command("dir", "remove", "vms/it's a tidemark job").String(), `tidemark --nats-url nats://w:4222 dir remove 'vms/it'\''s a tidemark job'`},
 		{"nats://u:secret@w:4222", "tidemark status", "tidemark status"},
 	} {
-		if got := WithSite(c.url, c.text); got != c.want {
+		if got := WithSite(c.url, prose.Read(c.text)); got != c.want {
 			t.Errorf("%s\nwant %s", got, c.want)
-		}
-	}
-}
-
-// A shell reads each word as it was meant.
-func TestQuoted(t *testing.T) {
-	for _, word := range []string{"vms/prod", "it's", "a b", "$HOME `id` \\ \"", "", "~", "ü*?"} {
-		out, err := exec.Command("sh", "-c", "printf %s "+quoted(word)).Output()
-		if err != nil || string(out) != word {
-			t.Errorf("%q is read as %q: %v", word, out, err)
 		}
 	}
 }

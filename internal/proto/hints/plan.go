@@ -2,27 +2,25 @@ package hints
 
 import (
 	"encoding/csv"
-	"regexp"
+	"slices"
 	"strings"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 )
-
-// moveCommand matches a fail-over or a fail-back up to its verb, and then up to its scope.
-var moveCommand = regexp.MustCompile(
-	"(tidemark(?: (?:" + urlFlag + "|" + siteFlag + ") " + shellWord + ")? fail(?:over|back))(?: --force)? (" + shellWord + ")")
 
 // WithPlan adds "--plan FILE" to the fail-over and fail-back commands in a text. fileFor gets a command's scope, which
 // is the pool, tree or directory that the command moves. It returns the file of the recovery plan, or "" to leave the
 // command unchanged.
-func WithPlan(text string, fileFor func(scope string) string) string {
-	return moveCommand.ReplaceAllStringFunc(text, func(command string) string {
-		m := moveCommand.FindStringSubmatch(command)
-		upToVerb, scope := m[1], m[2]
-		if file := fileFor(unquoted(scope)); file != "" {
-			return upToVerb + " " + Words("--plan", file) + command[len(upToVerb):]
+func WithPlan(text prose.Text, fileFor func(scope string) string) prose.Text {
+	return text.Replace(func(c prose.Command) prose.Text {
+		s := StepOf(c)
+		for _, scope := range (Line{s}).MovedScopes() {
+			if file := fileFor(scope); file != "" && !s.Has("--plan") {
+				c.Words = slices.Insert(slices.Clone(c.Words), 1, "--plan", file)
+			}
 		}
-		return command
+		return c.Text()
 	})
 }
 
@@ -48,11 +46,3 @@ func Only(directories []string) []string {
 	_ = csv.NewWriter(&line).WriteAll([][]string{directories}) // a builder does not fail
 	return []string{OnlyFlag, strings.TrimSuffix(line.String(), "\n")}
 }
-
-// unquoted removes a word's quotes, and the comma that follows a command in a sentence.
-func unquoted(word string) string { return withoutQuotes(strings.TrimSuffix(word, ",")) }
-
-// quoting matches the two forms of quoting that [quoted] uses.
-var quoting = regexp.MustCompile(`'([^']*)'|\\(')`)
-
-func withoutQuotes(word string) string { return quoting.ReplaceAllString(word, "$1$2") }

@@ -3,6 +3,8 @@ package hints
 import (
 	"strings"
 	"testing"
+
+	"tidemark/internal/base/prose"
 )
 
 func TestWithPlan(t *testing.T) {
@@ -13,7 +15,7 @@ func TestWithPlan(t *testing.T) {
 		`tidemark --nats-url tls://east:4222 failback^ 'vms/it'\''s'`,
 		"run `tidemark failover --force` here, or tidemark mirror status vms",
 	} {
-		got := WithPlan(strings.ReplaceAll(text, "^", ""), func(scope string) string { return files[scope] })
+		got := WithPlan(prose.Read(strings.ReplaceAll(text, "^", "")), func(scope string) string { return files[scope] }).String()
 		if want := strings.ReplaceAll(text, "^", " --plan '/our plan.toml'"); got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/redact"
 )
 
@@ -29,12 +30,15 @@ func (p Place) Step(words ...string) Step {
 }
 
 // String returns the command for a shell.
-func (s Step) String() string {
+func (s Step) String() string { return s.Text().String() }
+
+// Text returns the command as part of a sentence.
+func (s Step) Text() prose.Text {
 	switch {
 	case s.Program != "":
-		return s.Program + " " + Words(s.Words...)
+		return prose.Plain(s.Program + " " + prose.Words(s.Words...))
 	case s.Host != "": // [Redirect] would send a whole command to the reader's site, which may not be the host's
-		return "`" + Words(s.Words...) + "`"
+		return prose.Plain("`" + prose.Words(s.Words...) + "`")
 	}
 	return s.At.Command(s.Words...)
 }
@@ -61,7 +65,10 @@ func (s Step) With(index int, word string) Step {
 type Line []Step
 
 // String returns the commands for a shell.
-func (l Line) String() string { return strings.Join(lists.Map(l, Step.String), " && ") }
+func (l Line) String() string { return l.Text().String() }
+
+// Text returns the commands as part of a sentence.
+func (l Line) Text() prose.Text { return prose.Join(lists.Map(l, Step.Text), " && ") }
 
 // Runs reports whether any step [Step.Is] one of some commands.
 func (l Line) Runs(commands ...string) bool {
@@ -71,12 +78,12 @@ func (l Line) Runs(commands ...string) bool {
 // Remedy is one way to end a problem, or to learn enough to choose one.
 type Remedy struct {
 	// Purpose leads up to the steps. Without steps, it says what a person must do.
-	Purpose string `json:"purpose,omitempty"`
+	Purpose prose.Text `json:"purpose,omitempty"`
 	// Steps all have the same Host.
 	Steps Line `json:"steps,omitempty"`
 	// GivesUp names what the steps discard, and Effect what else they do.
-	GivesUp string `json:"gives_up,omitempty"`
-	Effect  string `json:"effect,omitempty"`
+	GivesUp string     `json:"gives_up,omitempty"`
+	Effect  prose.Text `json:"effect,omitempty"`
 }
 
 // Host returns the machine on which the steps must run, or "" if any will do.
@@ -89,10 +96,10 @@ func (r Remedy) Host() string {
 
 // Lead returns the words that introduce the remedy's command: its purpose, and the host if the command must run on a
 // particular machine.
-func (r Remedy) Lead() string {
+func (r Remedy) Lead() prose.Text {
 	switch {
 	case r.Host() != "":
-		return join(", ", r.Purpose, "at host "+r.Host()+":")
+		return join(", ", r.Purpose, "at host "+prose.Plain(r.Host())+":")
 	case len(r.Steps) > 0 && r.Purpose != "":
 		return r.Purpose + ":"
 	}
@@ -100,27 +107,32 @@ func (r Remedy) Lead() string {
 }
 
 // Outcome says what the steps give up and do, with a separator between the two.
-func (r Remedy) Outcome(separator string) string {
+func (r Remedy) Outcome(separator prose.Text) prose.Text {
 	if r.GivesUp == "" {
 		return r.Effect
 	}
-	return join(separator, "gives up "+r.GivesUp, r.Effect)
+	return join(separator, "gives up "+prose.Plain(r.GivesUp), r.Effect)
 }
 
 // Command returns the steps for a shell, with their outcome as a comment.
-func (r Remedy) Command() string { return join(comment, r.Steps.String(), r.Outcome(comment)) }
+func (r Remedy) Command() prose.Text { return join(comment, r.Steps.Text(), r.Outcome(comment)) }
 
-// String returns the whole remedy in one line.
-func (r Remedy) String() string { return join(" ", r.Lead(), r.Command()) }
+// Text returns the whole remedy in one line.
+func (r Remedy) Text() prose.Text { return join(" ", r.Lead(), r.Command()) }
+
+// String renders [Remedy.Text].
+func (r Remedy) String() string { return r.Text().String() }
 
 // Advice has alternative remedies. The first steps in it must give up nothing that is in use.
 type Advice []Remedy
 
 // Do returns advice with one remedy.
-func Do(purpose string, steps ...Step) Advice { return Advice{{Purpose: purpose, Steps: steps}} }
+func Do[T prose.String](purpose T, steps ...Step) Advice {
+	return Advice{{Purpose: prose.Of(purpose), Steps: steps}}
+}
 
 // Or returns the advice with one more remedy.
-func (a Advice) Or(purpose string, steps ...Step) Advice {
+func (a Advice) Or[T prose.String](purpose T, steps ...Step) Advice {
 	return slices.Concat(a, Do(purpose, steps...))
 }
 
@@ -132,8 +144,11 @@ func (a Advice) Steps() (all Line) {
 	return all
 }
 
-// String returns all remedies in one line.
-func (a Advice) String() string { return join(Or, lists.Map(a, Remedy.String)...) }
+// Text returns all remedies in one line.
+func (a Advice) Text() prose.Text { return join(Or, lists.Map(a, Remedy.Text)...) }
+
+// String renders [Advice.Text].
+func (a Advice) String() string { return a.Text().String() }
 
 const (
 	// Or separates remedies in a text.
@@ -142,6 +157,6 @@ const (
 )
 
 // join leaves out the empty parts.
-func join(separator string, parts ...string) string {
-	return strings.Join(slices.DeleteFunc(parts, func(s string) bool { return s == "" }), separator)
+func join(separator prose.Text, parts ...prose.Text) prose.Text {
+	return prose.Join(slices.DeleteFunc(parts, func(t prose.Text) bool { return t == "" }), separator)
 }

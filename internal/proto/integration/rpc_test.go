@@ -121,7 +121,7 @@ func TestErrorsTravel(t *testing.T) {
 	for code, want := range cases {
 		got, err := callPlain[answer](within(t), nc, "test.fail", question{Name: code})
 		var e *fault.Error
-		if !errors.As(err, &e) || string(e.Code) != code || e.Message != want.Error() || got.Text != "" {
+		if !errors.As(err, &e) || string(e.Code) != code || e.Message.String() != want.Error() || got.Text != "" {
 			t.Errorf("%s: %+v, %v", code, got, err)
 		}
 	}

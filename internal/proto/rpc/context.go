@@ -39,6 +39,12 @@ func withLevel(header nats.Header) nats.Header {
 	return announced
 }
 
+// levelIn returns the level that a request's header announces, or zero.
+func levelIn(header nats.Header) events.Level {
+	level, _ := strconv.ParseUint(header.Get(levelHeader), 10, 16)
+	return events.Level(level)
+}
+
 // readsHeader carries the journal revision that the sender of a request can read.
 const readsHeader = "Tidemark-Reads"
 

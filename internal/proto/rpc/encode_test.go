@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"testing"
 
+	"tidemark/events"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -18,6 +19,6 @@ func BenchmarkEncodeDirectories(b *testing.B) {
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		b.SetBytes(int64(len(rpc.EncodeAnswer(all, nil))))
+		b.SetBytes(int64(len(rpc.EncodeAnswer(all, nil, events.LevelNewest))))
 	}
 }

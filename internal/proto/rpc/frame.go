@@ -15,7 +15,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 )
 
 // A request announces the exchange by listing its [options] in exchangeHeader. Each message of the response then names
@@ -113,7 +115,7 @@ type Progress struct {
 // Refusal is the encoding of an error in an answer.
 type Refusal struct {
 	Code    fault.Code   `json:"code"`
-	Message string       `json:"message"`
+	Message prose.Text   `json:"message"`
 	Reason  fault.Reason `json:"reason,omitempty"`
 }
 
@@ -146,26 +148,30 @@ func decodeRequest(subject string, body []byte, request any) error {
 	return nil
 }
 
-// encodeAnswer encodes a reply or an error. A reply may be large, so it is encoded only once.
-func encodeAnswer(reply any, err error) []byte {
+// encodeAnswer encodes a reply or an error for a caller of a level. A reply may be large, so it is encoded only once.
+func encodeAnswer(reply any, err error, caller events.Level) []byte {
+	marshal := json.Marshal // a plain NATS client also gets rendered texts
+	if caller >= events.LevelCommands {
+		marshal = prose.Marshal
+	}
 	if err == nil {
 		var out []byte
-		out, err = json.Marshal(struct {
+		out, err = marshal(struct {
 			Reply any `json:"reply"`
 		}{reply})
 		if err == nil {
 			return out
 		}
 	}
-	refusal := &Refusal{Code: fault.CodeOf(err), Message: err.Error(), Reason: fault.ReasonOf(err)}
-	out, _ := json.Marshal(errorAnswer{refusal}) // strings always encode
+	refusal := &Refusal{Code: fault.CodeOf(err), Message: prose.Of(err), Reason: fault.ReasonOf(err)}
+	out, _ := marshal(errorAnswer{refusal}) // strings always encode
 	return out
 }
 
 // tooLarge returns the error answer that a service sends in place of an answer that exceeds one message.
 func tooLarge(subject string) []byte {
 	err := fault.New(fault.Internal, "the answer to %s is too large: %w", subject, nats.ErrMaxPayload)
-	return encodeAnswer(nil, err.Because(fault.TooLarge))
+	return encodeAnswer(nil, err.Because(fault.TooLarge), events.LevelOldest)
 }
 
 // isTooLarge recognises the answers of [tooLarge], without decoding a reply.

@@ -127,7 +127,7 @@ func (h Handler) respond(ctx context.Context, r *response) error {
 	if h.series && err == nil {
 		return nil // the parts themselves mark the last one
 	}
-	err = r.sendEnd(encodeAnswer(reply, err))
+	err = r.sendEnd(encodeAnswer(reply, err, levelIn(r.request.Header)))
 	if errors.Is(err, nats.ErrMaxPayload) {
 		err = r.sendEnd(tooLarge(h.Subject))
 	}

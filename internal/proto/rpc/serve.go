@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
+	"tidemark/events"
 	"tidemark/internal/base/fault"
 )
 
@@ -138,7 +139,7 @@ func (s *serving) refuseLate(h Handler, r *response) {
 		return
 	}
 	err := fault.New(fault.NotReady, "the service for %s is stopping or restarting", h.Subject)
-	if err := r.sendEnd(encodeAnswer(nil, err)); err != nil {
+	if err := r.sendEnd(encodeAnswer(nil, err, events.LevelOldest)); err != nil {
 		s.log.Warn("refusal not sent", "subject", h.Subject, "error", err)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"tidemark/events"
 	"tidemark/internal/base/fault"
 )
 
@@ -79,7 +80,7 @@ func TestEncode(t *testing.T) {
 		{nil, errors.New("broken"), `{"error":{"code":"internal","message":"broken"}}`},
 		{func() {}, nil, `{"error":{"code":"internal","message":"json: unsupported type: func()"}}`},
 	} {
-		if got := string(encodeAnswer(c.reply, c.err)); got != c.want {
+		if got := string(encodeAnswer(c.reply, c.err, events.LevelNewest)); got != c.want {
 			t.Errorf("%T, %v: %s, want %s", c.reply, c.err, got, c.want)
 		}
 	}

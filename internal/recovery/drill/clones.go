@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/guest/record"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/recovery/plan"
@@ -35,12 +36,12 @@ func (r *run) find(ctx context.Context) error {
 			continue
 		}
 		if d.Ended != nil {
-			r.report.Notes = append(r.report.Notes, d.Name+" was left out: site "+d.Ended.Site+" has removed the directory")
+			r.report.Notes = append(r.report.Notes, prose.Sprintf("%s was left out: site %s has removed the directory", d.Name, d.Ended.Site))
 			continue
 		}
 		g := newCandidate(d, r.found)
 		if exemption := r.inspect(ctx, g); exemption != "" {
-			r.report.Notes = append(r.report.Notes, d.Name+" was left out: "+exemption)
+			r.report.Notes = append(r.report.Notes, prose.Sprintf("%s was left out: %s", d.Name, exemption))
 		} else {
 			r.guests[d.Name] = g
 		}
@@ -72,7 +73,7 @@ func (r *run) leaveOff() {
 			delete(r.guests, name) // the report already has the check's warning about it
 		case r.plan.KeepsOff(name):
 			delete(r.guests, name)
-			r.report.Notes = append(r.report.Notes, name+" was checked, but not booted: "+plan.KeptOff)
+			r.report.Notes = append(r.report.Notes, prose.Sprintf("%s was checked, but not booted: %s", name, plan.KeptOff))
 		}
 	}
 }

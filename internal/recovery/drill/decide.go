@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/device"
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/hypervisor"
@@ -32,15 +33,15 @@ type candidate struct {
 func (g *candidate) exclude(err error) {
 	if err != nil {
 		g.excluded = true
-		g.Detail = err.Error()
+		g.Detail = prose.Of(err)
 	}
 }
 
 func (g *candidate) problem(format string, args ...any) {
-	g.Problems = appendNew(g.Problems, fmt.Sprintf(format, args...))
+	g.Problems = appendNew(g.Problems, prose.Sprintf(format, args...))
 }
 
-func (g *candidate) note(text string) { g.Notes = appendNew(g.Notes, text) }
+func (g *candidate) note[T prose.String](text T) { g.Notes = appendNew(g.Notes, prose.Of(text)) }
 
 // assessRecord checks the guest's record, as the clone has it, and parses the guest's definition. It returns an error
 // if the guest cannot be started. A disk that the record lacks is noted as a problem, which fails the drill but does

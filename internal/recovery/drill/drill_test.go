@@ -15,6 +15,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/record"
 	"tidemark/internal/proto/api"
@@ -30,7 +32,7 @@ func TestOnlyAFlawlessDrillPasses(t *testing.T) {
 		"":                  func(*Report) {},
 		"has no guest":      func(r *Report) { r.Guests = nil },
 		"vms/a: silent":     func(r *Report) { r.Guests[0].State, r.Guests[0].Detail = plan.NotUp, "silent" },
-		"vms/a: stale":      func(r *Report) { r.Guests[0].Problems = []string{"stale"} },
+		"vms/a: stale":      func(r *Report) { r.Guests[0].Problems = []prose.Text{"stale"} },
 		"the guests took":   func(r *Report) { r.Recovery.TargetSeconds = 59 },
 		"the data was":      func(r *Report) { r.DataAge.TargetSeconds = 4 },
 		"a hook has failed": func(r *Report) { r.fail(errors.New("a hook has failed")) },
@@ -50,7 +52,7 @@ func TestOnlyAFlawlessDrillPasses(t *testing.T) {
 func TestUncheckedGuestShowsInTheResultAndMeetsNoTarget(t *testing.T) {
 	r := Report{Guests: []Guest{{Result: plan.Result{State: plan.Running}}}, Recovery: Measure{TargetSeconds: 60}}
 	r.conclude(time.Now())
-	page, err := r.HTML(strings.Clone)
+	page, err := r.HTML(func(text any) string { return fmt.Sprint(text) })
 	if text := string(page); err != nil || !r.Passed || !says(text, "1 of 1 (1 without a check") || says(text, ">met<") || says(text, "Boot and check") {
 		t.Fatalf("%v: %s", err, page)
 	}
@@ -68,7 +70,7 @@ func TestMoveToAChosenMomentCountsFromItAndHasNoTarget(t *testing.T) {
 	r := OfMove(cfg, plan.Report{
 		Began: cfg.At.Time.Time().Add(time.Minute), Guests: []plan.Result{{Guest: "a", State: plan.Up}}, RestoredTo: map[string]api.ResolvedPoint{"a": {Time: 1}},
 	}, nil)
-	if !r.Passed || *r.DataAge.Seconds != 60 || !says(r.Notes[0], "does not apply") {
+	if !r.Passed || *r.DataAge.Seconds != 60 || !says(r.Notes[0].String(), "does not apply") {
 		t.Fatalf("%+v", r)
 	}
 }
@@ -80,7 +82,7 @@ func TestPartlyProtectedGuestFails(t *testing.T) {
 			<disk><target dev='vdc'/></disk><disk device='cdrom'><target dev='sda'/></disk></devices></domain>`,
 	}
 	g := newCandidate(api.Directory{}, plan.Readiness{})
-	if err := g.assessRecord(stored); err != nil || !says(g.Summary(), ": vdb, vdc;") {
+	if err := g.assessRecord(stored); err != nil || !says(g.Summary().String(), ": vdb, vdc;") {
 		t.Errorf("%q, %v", g.Problems, err)
 	}
 	stored.Disks, stored.Skipped, g.Problems = stored.Disks[:1], []record.Skip{{Target: "vdb"}, {Target: "vdc"}}, nil
@@ -115,7 +117,7 @@ func TestGuestNeedsEvidenceThatItBooted(t *testing.T) {
 		}
 		g := newCandidate(api.Directory{Name: "vms/a"}, plan.Readiness{})
 		g.definition = &definition.Definition{Agent: c.agent, Interfaces: []definition.Interface{{Network: definition.Network{Name: "lan"}}}}
-		if got := g.chooseCheck(p).String(); !says(got, c.check) || !says(strings.Join(g.Problems, ""), c.flaw) {
+		if got := g.chooseCheck(p).String(); !says(got, c.check) || !says(prose.Join(g.Problems, "").String(), c.flaw) {
 			t.Errorf("%+v: %s; %q", c, got, g.Problems)
 		}
 	}
@@ -194,13 +196,13 @@ func TestTextStaysTextInThePage(t *testing.T) {
 	const x = `"></title></pre><script>ü`
 	xs := []string{x}
 	page, err := Report{
-		Plan: x, File: x, Scope: x, Site: x, Operator: x, Moment: x, Problems: xs, Notes: []string{"`" + x + "`"}, Untried: xs, DataAge: Measure{Seconds: new(0.0), TargetSeconds: 60},
+		Plan: x, File: x, Scope: x, Site: x, Operator: x, Moment: x, Problems: lists.Map(xs, prose.Plain), Notes: []prose.Text{"`" + x + "`"}, Untried: xs, DataAge: Measure{Seconds: new(0.0), TargetSeconds: 60},
 		Steps: []plan.Step{{Name: x, Guest: x, Error: x, Output: x}},
 		Guests: []Guest{{
 			Result: plan.Result{Guest: x, Group: x, Domain: x, Hypervisor: x, Detail: x},
-			Data:   &Data{}, Notes: xs, Networks: xs, Omitted: xs, Screenshot: []byte(x),
+			Data:   &Data{}, Notes: lists.Map(xs, prose.Plain), Networks: xs, Omitted: lists.Map(xs, prose.Plain), Screenshot: []byte(x),
 		}},
-	}.HTML(strings.Clone)
+	}.HTML(func(text any) string { return fmt.Sprint(text) })
 	for part, want := range map[string]bool{"<script": false, "&lt;script&gt;ü": true, `src="data:image/png;base64,`: true, "FAILED": true, ">met<": true} {
 		if err != nil || bytes.Contains(page, []byte(part)) != want {
 			t.Fatalf("%q: %v\n%s", part, err, page)

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/guest"
 	"tidemark/internal/proto/api"
@@ -38,7 +39,7 @@ func newCandidate(source api.Directory, found plan.Readiness) *candidate {
 		}
 	}
 	prospect, _ := lists.Find(found.Guests, func(p plan.Prospect) bool { return p.Guest == source.Name })
-	g.Omitted = slices.Clone(prospect.Omitted)
+	g.Omitted = slices.Clone(lists.Map(prospect.Omitted, prose.Plain))
 	for _, warning := range found.Warnings {
 		if slices.Contains(warning.Names, source.Name) && warning.Text != plan.OmissionWarning(g.Omitted) {
 			g.note(withCommands(warning))
@@ -50,7 +51,7 @@ func newCandidate(source api.Directory, found plan.Readiness) *candidate {
 // reportOtherFindings adds to the report the findings of the plan's check that belong to none of the drill's guests.
 // These are the general findings, and the findings about directories that are not part of the drill.
 func (r *run) reportOtherFindings() {
-	others := func(all failover.Remarks) (texts []string) {
+	others := func(all failover.Remarks) (texts []prose.Text) {
 		for _, remark := range all {
 			general := len(remark.Names) == 0
 			remark.Names = slices.DeleteFunc(slices.Clone(remark.Names), func(name string) bool { return r.guests[name] != nil })
@@ -64,19 +65,19 @@ func (r *run) reportOtherFindings() {
 	r.report.Notes = appendNew(r.report.Notes, others(r.found.Warnings)...)
 }
 
-func withCommands(r failover.Remark) string {
+func withCommands(r failover.Remark) prose.Text {
 	if len(r.Commands) == 0 {
 		return r.Text
 	}
-	return r.Text + ": `" + strings.Join(r.Commands, "`, `") + "`"
+	return r.Text + ": `" + prose.Join(r.Commands, "`, `") + "`"
 }
 
 // inFull returns a remark with all of its names and commands.
-func inFull(r failover.Remark) string {
+func inFull(r failover.Remark) prose.Text {
 	if len(r.Names) == 0 {
 		return withCommands(r)
 	}
-	return strings.Join(r.Names, ", ") + ": " + withCommands(r)
+	return prose.Sprintf("%s: %s", strings.Join(r.Names, ", "), withCommands(r))
 }
 
 // assessStart records the result of starting the guest's copy at the hypervisor with the given URI. Warnings become
@@ -84,9 +85,9 @@ func inFull(r failover.Remark) string {
 // start shows whether libvirt calls it.
 func (g *candidate) assessStart(started guest.Started, uri string) {
 	g.domain = started.Domain
-	g.Omitted = appendNew(g.Omitted, started.Omitted...)
+	g.Omitted = appendNew(g.Omitted, lists.Map(started.Omitted, prose.Plain)...)
 	for _, warning := range started.Warnings {
-		if warning == started.HookWarning {
+		if warning.String() == started.HookWarning {
 			g.problem("%s", plan.LacksHook(uri))
 		} else {
 			g.note(g.withRealNames(warning, started.Name))
@@ -97,8 +98,8 @@ func (g *candidate) assessStart(started guest.Started, uri string) {
 // withRealNames replaces the names of the drill's domain and clone in a message with those of the real guest and its
 // directory. The drill's copy is gone when the operator reads the message, and the plan's check uses the real names
 // too.
-func (g *candidate) withRealNames(text, domain string) string {
-	return strings.NewReplacer(domain, g.definition.Name, g.clone.String(), g.source.Name).Replace(text)
+func (g *candidate) withRealNames(text prose.Text, domain string) prose.Text {
+	return text.Rename(strings.NewReplacer(domain, g.definition.Name, g.clone.String(), g.source.Name))
 }
 
 // ofOriginal rewrites an error about the drill's copy of a guest, so that it names the real guest and its directory.
@@ -107,7 +108,7 @@ func (g *candidate) ofOriginal(err error, domain string) error {
 	if err == nil {
 		return nil
 	}
-	return errors.New(g.withRealNames(err.Error(), domain))
+	return prose.Errorf("%s", g.withRealNames(prose.Of(err), domain))
 }
 
 // untried names the parts of a real fail-over that this drill does not show.

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/guest"
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/proto/api"
@@ -39,7 +41,9 @@ func checkedRun(t *testing.T, settings string, found plan.Readiness) *run {
 // demandOnce checks that a report's page has each text exactly once.
 func demandOnce(t *testing.T, r Report, texts ...string) {
 	t.Helper()
-	page, err := r.HTML(strings.NewReplacer("tidemark ", "tidemark --context west ").Replace)
+	page, err := r.HTML(func(text any) string {
+		return hints.Redirect(prose.Of(text), func(hints.Step) string { return "--context west" })
+	})
 	for _, text := range texts {
 		if n := strings.Count(string(page), text); err != nil || n != 1 {
 			t.Errorf("the page has %q %d times: %v\n%s", text, n, err, page)
@@ -49,7 +53,7 @@ func demandOnce(t *testing.T, r Report, texts ...string) {
 
 func TestEveryFindingOfTheCheckIsReportedOnce(t *testing.T) {
 	for _, names := range [][]string{nil, {"vms/a"}, {"vms/b"}, {"vms/a", "vms/b"}, {"vms/other"}} {
-		remarks := failover.Remarks{{Text: "a flaw", Names: names, Commands: []string{"tidemark status"}}}
+		remarks := failover.Remarks{{Text: "a flaw", Names: names, Commands: []prose.Text{"tidemark status"}}}
 		for _, found := range []plan.Readiness{{Problems: remarks}, {Warnings: remarks}} {
 			r := checkedRun(t, "guests.b.start = false", found)
 			r.leaveOff()
@@ -86,8 +90,8 @@ func TestStartOfTheCopyAddsOnlyWhatIsNew(t *testing.T) {
 		Warnings: failover.Remarks{{Text: "a skips vdb", Names: []string{"vms/a"}}, {Text: plan.LeftOut + "tap, hostdev", Names: []string{"vms/a"}}},
 	}).guests["vms/a"]
 	g.definition, g.clone = &definition.Definition{Name: "a"}, events.DirectoryName{Pool: "vms", Path: "/drill/a"}
-	g.assessStart(guest.Started{Name: "copy", Omitted: []string{"hostdev"}, Warnings: []string{"copy skips vdb", "no hook"}, HookWarning: "no hook"}, "host")
-	if got := slices.Concat(g.Omitted, g.Notes, g.Problems); !slices.Equal(got, []string{"tap", "hostdev", "a skips vdb", plan.LacksHook("host")}) {
+	g.assessStart(guest.Started{Name: "copy", Omitted: []string{"hostdev"}, Warnings: []prose.Text{"copy skips vdb", "no hook"}, HookWarning: "no hook"}, "host")
+	if got := slices.Concat(lists.Map(g.Omitted, prose.Text.String), lists.Map(g.Notes, prose.Text.String), lists.Map(g.Problems, prose.Text.String)); !slices.Equal(got, []string{"tap", "hostdev", "a skips vdb", plan.LacksHook("host")}) {
 		t.Errorf("%q", got)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/guest"
 	"tidemark/internal/guest/definition"
@@ -199,7 +200,7 @@ func (r *run) photograph(ctx context.Context, checked plan.Result) {
 		return err
 	})
 	if err != nil {
-		g.Notes = append(g.Notes, "no screenshot: "+err.Error())
+		g.Notes = append(g.Notes, prose.Sprintf("no screenshot: %s", err))
 	}
 }
 

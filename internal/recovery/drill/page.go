@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 )
 
@@ -16,15 +17,15 @@ var pageText string
 
 // HTML returns the report as one page that loads nothing else. Each message is passed through complete, which makes the
 // commands in the message ready to paste.
-func (r Report) HTML(complete func(string) string) ([]byte, error) {
+func (r Report) HTML(complete func(any) string) ([]byte, error) {
 	page, err := template.New("report").Funcs(template.FuncMap{
 		"date":  func(t time.Time) string { return t.UTC().Format(time.DateTime + " UTC") },
 		"clock": func(t time.Time) string { return t.UTC().Format(time.TimeOnly) },
 		"plus": func(t time.Time, seconds float64) time.Time {
 			return t.Add(time.Duration(seconds * float64(time.Second)))
 		},
-		"problem":  r.ProblemNumber,
-		"parts":    func(text string) []string { return splitAtCommands(complete(text)) },
+		"problem":  func(text any) int { return r.ProblemNumber(prose.Of(text)) },
+		"parts":    func(text any) []string { return splitAtCommands(complete(text)) },
 		"odd":      func(i int) bool { return i%2 == 1 },
 		"duration": quantity.Spaced,
 		"picture": func(png []byte) template.URL {

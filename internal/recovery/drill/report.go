@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/recovery/failover"
 	"tidemark/internal/recovery/plan"
@@ -21,8 +22,8 @@ type Report struct {
 
 	Passed bool `json:"passed"`
 	// Problems are the reasons why it has not passed. Notes limit what it shows, and do not fail it.
-	Problems []string `json:"problems"`
-	Notes    []string `json:"notes,omitempty"`
+	Problems []prose.Text `json:"problems"`
+	Notes    []prose.Text `json:"notes,omitempty"`
 	// Untried are the parts of a real fail-over that the drill has not tried.
 	Untried []string `json:"not_tried,omitempty"`
 
@@ -62,11 +63,11 @@ type Guest struct {
 	plan.Result
 	Data *Data `json:"data"` // nil if it was not cloned
 	// Problems fail the drill even if the guest came up.
-	Problems   []string `json:"problems,omitempty"`
-	Notes      []string `json:"notes,omitempty"`
-	Networks   []string `json:"networks,omitempty"`
-	Omitted    []string `json:"omitted,omitempty"` // from its stored definition
-	Screenshot []byte   `json:"-"`                 // a PNG
+	Problems   []prose.Text `json:"problems,omitempty"`
+	Notes      []prose.Text `json:"notes,omitempty"`
+	Networks   []string     `json:"networks,omitempty"`
+	Omitted    []prose.Text `json:"omitted,omitempty"` // from its stored definition
+	Screenshot []byte       `json:"-"`                 // a PNG
 }
 
 // Data says what a guest was started from.
@@ -82,27 +83,27 @@ type Data struct {
 func (g Guest) Passed() bool { return g.State.OK() && len(g.Problems) == 0 }
 
 // Summary gives the evidence if the guest has passed, and else the reasons why not.
-func (g Guest) Summary() string {
+func (g Guest) Summary() prose.Text {
 	if g.Passed() {
 		return g.Detail
 	}
-	return strings.Join(g.Reasons(), "; ")
+	return prose.Join(g.Reasons(), "; ")
 }
 
 // Reasons returns the reasons why the guest has not passed, without repetitions.
-func (g Guest) Reasons() (all []string) {
+func (g Guest) Reasons() (all []prose.Text) {
 	if !g.State.OK() {
-		all = []string{g.Detail}
+		all = []prose.Text{g.Detail}
 	}
 	return appendNew(all, g.Problems...)
 }
 
 // appendNew appends to all each text that says something new. One text repeats another if it contains the other as a
 // whole line, or as the cause at the end of a line. Of two such texts, only the longer is kept.
-func appendNew(all []string, texts ...string) []string {
+func appendNew(all []prose.Text, texts ...prose.Text) []prose.Text {
 	for _, text := range texts {
-		if !slices.ContainsFunc(all, func(known string) bool { return repeats(known, text) }) {
-			all = slices.DeleteFunc(all, func(known string) bool { return repeats(text, known) })
+		if !slices.ContainsFunc(all, func(known prose.Text) bool { return repeats(known, text) }) {
+			all = slices.DeleteFunc(all, func(known prose.Text) bool { return repeats(text, known) })
 			all = append(all, text)
 		}
 	}
@@ -110,22 +111,22 @@ func appendNew(all []string, texts ...string) []string {
 }
 
 // repeats reports whether short is a whole line of long, or the cause at the end of one.
-func repeats(long, short string) bool {
-	long = "\n" + long + "\n"
-	return strings.Contains(long, "\n"+short+"\n") || strings.Contains(long, ": "+short+"\n")
+func repeats(long, short prose.Text) bool {
+	lines, end := "\n"+long.String()+"\n", short.String()+"\n"
+	return strings.Contains(lines, "\n"+end) || strings.Contains(lines, ": "+end)
 }
 
 // ProblemNumber returns the place of an error among the report's problems, from 1, or 0 if they lack it.
-func (r Report) ProblemNumber(text string) int {
-	return 1 + slices.IndexFunc(r.Problems, func(problem string) bool { return repeats(problem, text) })
+func (r Report) ProblemNumber(text prose.Text) int {
+	return 1 + slices.IndexFunc(r.Problems, func(problem prose.Text) bool { return repeats(problem, text) })
 }
 
 // OtherProblems returns the drill's problems, without those that only repeat why one of its guests has failed.
-func (r Report) OtherProblems() []string {
+func (r Report) OtherProblems() []prose.Text {
 	others := slices.Clone(r.Problems)
 	for _, g := range r.Guests {
 		for _, reason := range g.Reasons() {
-			others = slices.DeleteFunc(others, func(problem string) bool { return repeats(problem, reason) })
+			others = slices.DeleteFunc(others, func(problem prose.Text) bool { return repeats(problem, reason) })
 		}
 	}
 	return others
@@ -147,7 +148,7 @@ func (r Report) Caveat() string {
 // operator has chosen an earlier moment, so that the data is old on purpose.
 func (r *Report) waiveDataAge() {
 	if target := r.DataAge.TargetSeconds; target > 0 {
-		r.Notes = append(r.Notes, "the plan's target of "+quantity.Seconds(target)+" for the data age does not apply to a chosen moment")
+		r.Notes = append(r.Notes, prose.Sprintf("the plan's target of %s for the data age does not apply to a chosen moment", quantity.Seconds(target)))
 	}
 	r.DataAge.TargetSeconds = 0
 }
@@ -161,7 +162,7 @@ func (r *Report) conclude(from time.Time) {
 	allUp := len(r.Guests) > 0
 	for _, g := range r.Guests {
 		for _, reason := range g.Reasons() {
-			failures.Add(g.Guest, cmp.Or(reason, string(g.State)))
+			failures.Add(g.Guest, cmp.Or(reason, prose.Plain(string(g.State))))
 		}
 		if g.Data != nil {
 			oldest = max(oldest, g.Data.AgeSeconds)
@@ -170,7 +171,7 @@ func (r *Report) conclude(from time.Time) {
 		allCloned = allCloned && g.Data != nil
 		allUp = allUp && g.State.OK()
 	}
-	r.Problems = appendNew(r.Problems, lists.Map(failures, failover.Remark.String)...)
+	r.Problems = appendNew(r.Problems, lists.Map(failures, failover.Remark.Sentence)...)
 
 	if allCloned {
 		r.DataAge.Seconds = &oldest
@@ -179,18 +180,18 @@ func (r *Report) conclude(from time.Time) {
 		r.Recovery.Seconds = &slowest
 	}
 	if r.Recovery.Missed() {
-		r.Problems = append(r.Problems, fmt.Sprintf("the guests took %s to come up, and the target is %s",
+		r.Problems = append(r.Problems, prose.Sprintf("the guests took %s to come up, and the target is %s",
 			quantity.Seconds(slowest), quantity.Seconds(r.Recovery.TargetSeconds)))
 	} else if slices.ContainsFunc(r.Guests, func(g Guest) bool { return g.State != plan.Up && g.State != plan.Off }) {
 		r.Recovery.Seconds = nil // some guest was not shown to have booted, so the true time is unknown
 	}
 	if r.DataAge.Missed() && len(r.Problems) == 0 { // a replica has become stale since the plan's check
-		r.Problems = append(r.Problems, fmt.Sprintf("the data was %s old, and the target is %s",
+		r.Problems = append(r.Problems, prose.Sprintf("the data was %s old, and the target is %s",
 			quantity.Seconds(oldest), quantity.Seconds(r.DataAge.TargetSeconds)))
 	}
 
 	if len(r.Guests) == 0 && len(r.Problems) == 0 {
-		r.Problems = append(r.Problems, "this site has no guest to boot in "+r.Scope)
+		r.Problems = append(r.Problems, prose.Sprintf("this site has no guest to boot in %s", r.Scope))
 	}
 	r.Passed = len(r.Problems) == 0
 }
@@ -199,21 +200,21 @@ func (r *Report) conclude(from time.Time) {
 func (r *Report) fail(err error) {
 	if err != nil {
 		r.Passed = false
-		r.Problems = appendNew(r.Problems, err.Error())
+		r.Problems = appendNew(r.Problems, prose.Of(err))
 	}
 }
 
 // Failure names the first problem, or returns "".
-func (r Report) Failure() string {
+func (r Report) Failure() prose.Text {
 	if len(r.Problems) > 1 {
-		return fmt.Sprintf("%s (and %d more)", r.Problems[0], len(r.Problems)-1)
+		return prose.Sprintf("%s (and %d more)", r.Problems[0], len(r.Problems)-1)
 	}
-	return strings.Join(r.Problems, "")
+	return prose.Join(r.Problems, "")
 }
 
 // result returns the summary of the drill that the site records.
 func (r Report) result() events.DrillResult {
-	result := events.DrillResult{Passed: r.Passed, Guests: len(r.Guests), Seconds: r.Ended.Sub(r.Began).Seconds(), Detail: r.Failure()}
+	result := events.DrillResult{Passed: r.Passed, Guests: len(r.Guests), Seconds: r.Ended.Sub(r.Began).Seconds(), Detail: r.Failure().String()}
 	for _, g := range r.Guests {
 		if g.State.OK() {
 			result.Up++

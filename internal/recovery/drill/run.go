@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/guest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/recovery/plan"
@@ -58,7 +59,7 @@ type run struct {
 func (d Drill) Run(ctx context.Context) (*Report, error) {
 	r := &run{Drill: d, guests: map[string]*candidate{}, report: Report{
 		Plan: strings.TrimSuffix(filepath.Base(d.File), filepath.Ext(d.File)), File: d.File, Moment: d.Moment,
-		Operator: d.Operator, Version: d.Version, Began: time.Now(), Problems: []string{}, Guests: []Guest{},
+		Operator: d.Operator, Version: d.Version, Began: time.Now(), Problems: []prose.Text{}, Guests: []Guest{},
 	}}
 	if err := r.Log.Do("read the plan and reach the site", "", func() error { return r.open(ctx) }); err != nil {
 		r.report.fail(err)
@@ -80,7 +81,7 @@ func (d Drill) Run(ctx context.Context) (*Report, error) {
 	r.report.fail(err)
 	r.publish(ctx)
 	if err == nil && !r.report.Passed {
-		err = fmt.Errorf("the drill has failed: %s", r.report.Failure())
+		err = prose.Errorf("the drill has failed: %s", r.report.Failure())
 	}
 	return &r.report, err
 }

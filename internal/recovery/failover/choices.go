@@ -6,6 +6,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/overview"
@@ -93,12 +94,12 @@ func (m *Move) offerChoices(r *Report) {
 		for _, o := range g.Options() {
 			chosen := lists.Map(o.Splits, func(d overview.Mirror) *task { return tasks[d.Directory] })
 			text := "keep the history of " + o.Keep + "; this gives up " + o.GivesUp()
-			offers = append(offers, Remark{Text: text, Names: o.Splits.Directories()}.With(m.keep(o.Keep, chosen)))
+			offers = append(offers, Remark{Text: prose.Plain(text), Names: o.Splits.Directories()}.With(m.keep(o.Keep, chosen)))
 		}
 	}
 	for _, g := range overview.SplitsOf(namesakes) {
 		for _, c := range g.NamesakeChoices(m.scopesOfNamesakes) {
-			offers = append(offers, Remark{Text: c.Purpose + "; this gives up " + c.GivesUp}.With(c.Steps))
+			offers = append(offers, Remark{Text: prose.Sprintf("%s; this gives up %s", c.Purpose, c.GivesUp)}.With(c.Steps))
 		}
 	}
 	r.Left = append(r.Left, offers...)

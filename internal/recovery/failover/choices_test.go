@@ -6,6 +6,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 )
@@ -28,7 +29,7 @@ func refusedCommands(users string) string {
 		m.usedHere = m.usedHere || p.splitIsUsedHere()
 		m.tasks = append(m.tasks, &task{pair: p, decision: m.decide(p)})
 	}
-	commands := lists.Map(m.report(true).Left, func(r Remark) string { return strings.Join(r.Commands, "; ") })
+	commands := lists.Map(m.report(true).Left, func(r Remark) string { return prose.Join(r.Commands, "; ").String() })
 	return strings.ReplaceAll(strings.Trim(strings.Join(commands, "; "), "; "), "tidemark ", "")
 }
 

@@ -2,12 +2,12 @@ package failover
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/overview"
@@ -49,7 +49,7 @@ const (
 // decision is a step with its reason, which does not name the directory, so that equal reasons can be grouped.
 type decision struct {
 	step   Step
-	why    string
+	why    prose.Text
 	remedy hints.Line // what helps, if anything
 	code   fault.Code // of an obstacle
 	// namesakes is set if the operator has to choose between two unrelated directories.
@@ -63,7 +63,7 @@ type decision struct {
 }
 
 func because(step Step, format string, args ...any) decision {
-	return decision{step: step, why: fmt.Sprintf(format, args...), code: fault.Busy}
+	return decision{step: step, why: prose.Sprintf(format, args...), code: fault.Busy}
 }
 
 // try returns the decision with a command that helps.
@@ -224,7 +224,7 @@ func (g Goal) unreachable(p *pair) decision {
 		sides := p.here.status.Sides()
 		noLaterWrites := replaced(&p.here) && writtenAfter(sides) == api.WrittenNo && sides.Peer == p.peer.Site
 		if noLaterWrites && p.rival == "" && g.Keep != g.site {
-			d.why += "; until then, follow site " + p.peer.Site + " as a replica"
+			d.why += prose.Sprintf("; until then, follow site %s as a replica", p.peer.Site)
 			d = d.try(hints.Resync(p.name, hints.Place{}, p.peer.Site))
 		}
 	}
@@ -500,7 +500,7 @@ func (g Goal) decideReplica(p *pair) decision {
 	case p.replacerOfSource() != "" && needsSource:
 		return g.decideReplacedSource(p)
 	case copying && (s.Error == "" || s.Place > 0):
-		return because(Wait, "%s", cmp.Or(s.Error, "it is being copied"+here.limitNote()))
+		return because(Wait, "%s", cmp.Or(s.Error, prose.Sprintf("it is being copied%s", here.limitNote())))
 	case copying, s.Unpromotable:
 		return stall("%s", cmp.Or(s.Error, "it is being copied"))
 	case s.Split != nil:

@@ -9,6 +9,8 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/guest/record"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
@@ -270,7 +272,7 @@ func TestReportAfterThisSiteHasDied(t *testing.T) {
 			t.Errorf("directory %d: %s, want %s", i, got, want)
 		}
 	}
-	if slices.ContainsFunc(r.Left, func(r Remark) bool { return r.Commands != nil }) {
+	if slices.ContainsFunc(r.Left, func(r Remark) bool { return lists.Map(r.Commands, prose.Text.String) != nil }) {
 		t.Errorf("advice from an outdated view: %v", r.Left)
 	}
 }
@@ -312,7 +314,7 @@ func TestPrimaryHereIsNeverPrimaryNowhere(t *testing.T) {
 		for i, here := range []side{primary(), primary(opening), primary(opening, failed)} {
 			for _, silent := range []string{"", "no answer"} {
 				one := &task{demoted: true, wasReady: true, moves: true}
-				p := &pair{here: here, peer: peerNamed("west"), silent: silent}
+				p := &pair{here: here, peer: peerNamed("west"), silent: prose.Plain(silent)}
 				if one.update(p, goal.decide(p)); one.result(false) == NoPrimary {
 					t.Errorf("%+v, copy %d, silent %q: no primary", goal, i, silent)
 				}

@@ -33,7 +33,7 @@ func TestDiscardsOnlyWhatThePlanAnnounced(t *testing.T) {
 	} {
 		p, g := pairAt("/a", c.here), Goal{Back: true, Discard: true, site: "east"}
 		g.announced, g.abandoned = map[events.DirectoryName]bool{p.name: c.announced}, map[events.DirectoryName]string{p.name: c.abandoned}
-		if d := g.decide(p); d.step != Blocked || !strings.Contains(d.why, planAgain) {
+		if d := g.decide(p); d.step != Blocked || !strings.Contains(d.why.String(), planAgain) {
 			t.Errorf("%s: %s (%s)", name, d.step, d.why)
 		}
 	}

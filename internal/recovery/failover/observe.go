@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/guest/record"
 	"tidemark/internal/proto/api"
@@ -78,8 +79,8 @@ func (s *side) gateways() []api.ClientSummary {
 }
 
 // problem says why a copy is not as it should be.
-func (s *side) problem() string {
-	return cmp.Or(s.status.Error, s.Error, s.Reason, "it is "+cmp.Or(s.status.State, "being opened"))
+func (s *side) problem() prose.Text {
+	return cmp.Or(s.status.Error, s.Error, prose.Plain(s.Reason), prose.Sprintf("it is %s", cmp.Or(s.status.State, "being opened")))
 }
 
 // limitNote returns the words that add a replica's bandwidth limit to the reason for a wait, or "" if it has none. Such a
@@ -109,7 +110,7 @@ type pair struct {
 	// excluded is set if an operator has said that this site is not to follow it.
 	excluded bool
 	// silent names a peer that gives no answer, with the cause. It could be primary.
-	silent string
+	silent prose.Text
 	// peerIsSilent is set if this site cannot reach peer, which may still answer the operator.
 	peerIsSilent bool
 	// lacksServer is set if this site cannot create a journal until a node returns.
@@ -121,7 +122,7 @@ type pair struct {
 type view struct {
 	pairs  []*pair // by name
 	trees  []api.Tree
-	silent string              // as in each pair
+	silent prose.Text          // as in each pair
 	disks  map[string]api.Disk // of this site, by node
 }
 
@@ -269,7 +270,9 @@ func (m *Move) fetchAvailable(ctx context.Context) (api.Available, error) {
 	if err == nil || !m.Force {
 		return available, err
 	}
-	silent := func(p *peer) api.AvailableDirectory { return api.AvailableDirectory{Site: p.Site, Error: err.Error()} }
+	silent := func(p *peer) api.AvailableDirectory {
+		return api.AvailableDirectory{Site: p.Site, Error: prose.Of(err)}
+	}
 	return api.Available{Directories: lists.Map(m.peers, silent)}, nil
 }
 
@@ -278,7 +281,7 @@ func (m *Move) fetchAvailable(ctx context.Context) (api.Available, error) {
 // is empty if the move has no access to that peer (no client). available is what this site itself sees of its peers.
 func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, available api.Available) view {
 	pairs := map[string]*pair{}
-	silent := ""
+	silent := prose.Text("")
 	pairAt := func(path string) *pair {
 		if pairs[path] == nil {
 			pairs[path] = &pair{
@@ -297,7 +300,7 @@ func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, a
 	// Add the copies of the peers that have a client.
 	for i, p := range peers {
 		if err := theirs[i].err; err != nil {
-			silent = "site " + p.Site + " does not answer (" + err.Error() + ")"
+			silent = prose.Sprintf("site %s does not answer (%s)", p.Site, err)
 		}
 		for path, s := range theirs[i].sides {
 			pairAt(path).consider(p, s)
@@ -307,7 +310,7 @@ func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, a
 	// Add what this site knows of its peers. For a peer without a client, that is the only source.
 	for _, row := range available.Directories {
 		if row.Directory == "" { // such a row stands for a peer that does not answer
-			silent = "this site cannot reach site " + row.Site + " (" + row.Error + ")"
+			silent = prose.Sprintf("this site cannot reach site %s (%s)", row.Site, row.Error)
 		}
 		name, err := admin.ParseDirectory(row.Directory)
 		if err != nil || !scope.Has(name) {
@@ -315,7 +318,7 @@ func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, a
 		}
 		d := pairAt(name.Path)
 		outsideItsTree := row.Tree == "" && covers(available.Trees, name)
-		d.excluded = row.IsRemovedHere() || outsideItsTree
+		d.excluded = row.RemovedHere || outsideItsTree
 		for _, p := range peers {
 			switch {
 			case p.client != nil:

@@ -10,6 +10,7 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -167,28 +168,28 @@ func (m *Move) nothingFound() error {
 }
 
 // intention describes, for the plan, all that the move is going to do to a directory. discard is true with --discard.
-func (t *task) intention(discard bool) string {
+func (t *task) intention(discard bool) prose.Text {
 	from := t.peer.Site
 	switch t.step {
 	case Add:
-		return "copy from " + from + ", then switch"
+		return prose.Sprintf("copy from %s, then switch", from)
 	case Yield, Resync:
 		switch {
 		case t.emptiesFirst():
-			return "one at a time, delete the copy here and copy it from " + from + ", then switch"
+			return prose.Sprintf("one at a time, delete the copy here and copy it from %s, then switch", from)
 		case discard:
-			return "one at a time, follow " + from + " again and delete what only this site has, then switch"
+			return prose.Sprintf("one at a time, follow %s again and delete what only this site has, then switch", from)
 		}
-		return "follow " + from + " again, keep what only this site has as conflict images, then switch"
+		return prose.Sprintf("follow %s again, keep what only this site has as conflict images, then switch", from)
 	case Overrule:
 		if t.removal != nil {
-			return "revive it from this site's copy, although site " + t.removal.Site + " has removed it"
+			return prose.Sprintf("revive it from this site's copy, although site %s has removed it", t.removal.Site)
 		}
-		return "keep this site's history, and resync " + from
+		return prose.Sprintf("keep this site's history, and resync %s", from)
 	case Wait, Unknown:
 		return "wait (" + t.why + "), then switch"
 	case Switch:
-		return "demote at " + from + ", promote here"
+		return prose.Sprintf("demote at %s, promote here", from)
 	case Promote:
 		return "promote here what is primary nowhere"
 	case Force:
@@ -326,7 +327,7 @@ func (m *Move) obstacle() error {
 		code, why := first.cause()
 		if first.remedy != nil {
 			remedy := hints.Line(lists.Map(first.remedy, m.narrowed))
-			why += ": `" + remedy.String() + "`"
+			why += ": `" + remedy.Text() + "`"
 		}
 		if n := m.count(holdsUp); n > 1 {
 			return fault.New(code, "%s and %d more: %s", first.name, n-1, why)
@@ -337,12 +338,12 @@ func (m *Move) obstacle() error {
 }
 
 // cause returns a code and a text that say why the move has not made a directory primary here.
-func (t *task) cause() (fault.Code, string) {
+func (t *task) cause() (fault.Code, prose.Text) {
 	switch {
 	case t.err != nil && t.step != Blocked:
-		return fault.CodeOf(t.err), t.err.Error()
+		return fault.CodeOf(t.err), prose.Of(t.err)
 	case t.step == Switch:
-		return fault.Busy, "site " + t.peer.Site + " is still its primary"
+		return fault.Busy, prose.Sprintf("site %s is still its primary", t.peer.Site)
 	}
 	return cmp.Or(t.code, fault.Busy), cmp.Or(t.why, "the move has ended before its turn")
 }

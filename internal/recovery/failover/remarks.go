@@ -1,19 +1,19 @@
 package failover
 
 import (
-	"fmt"
 	"slices"
 
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/overview"
 )
 
 // Remark is a sentence about some directories or images, or about the whole move.
 type Remark struct {
-	Text  string   `json:"text"`
-	Names []string `json:"names,omitempty"`
+	Text  prose.Text `json:"text"`
+	Names []string   `json:"names,omitempty"`
 	// Commands help, if there are any.
-	Commands []string `json:"commands,omitempty"`
+	Commands []prose.Text `json:"commands,omitempty"`
 	// Lines are the values that Commands show. The remark of a chore has none.
 	Lines []hints.Line `json:"-"`
 }
@@ -25,14 +25,14 @@ const (
 	lineLength = 118
 )
 
-// String returns the remark without its commands.
-func (r Remark) String() string {
+// Sentence returns the remark without its commands.
+func (r Remark) Sentence() prose.Text {
 	if len(r.Names) == 0 {
 		return r.Text
 	}
-	text := fmt.Sprintf("%s: %s", overview.Some(r.Names, namesShown), r.Text)
-	if len(r.Names) > namesShown && len(text) > lineLength { // the names are only examples anyway
-		return fmt.Sprintf("%s: %s", overview.Some(r.Names, 1), r.Text)
+	text := prose.Sprintf("%s: %s", overview.Some(r.Names, namesShown), r.Text)
+	if len(r.Names) > namesShown && len(text.String()) > lineLength { // the names are only examples anyway
+		return prose.Sprintf("%s: %s", overview.Some(r.Names, 1), r.Text)
 	}
 	return text
 }
@@ -48,7 +48,7 @@ func (r Remark) With(lines ...hints.Line) Remark {
 }
 
 func (r *Remark) offer(line hints.Line) {
-	if command := line.String(); command != "" && !slices.Contains(r.Commands, command) {
+	if command := line.Text(); command != "" && !slices.Contains(r.Commands, command) {
 		r.Commands = append(r.Commands, command)
 		r.Lines = append(r.Lines, line)
 	}
@@ -60,11 +60,11 @@ type Remarks []Remark
 // Add records that a text applies to the named directory or image. Remarks with the same text are merged into one that
 // has several names. The steps together form one command line, which the remark offers. If text is empty, Add does
 // nothing. name and steps may be empty.
-func (all *Remarks) Add(name, text string, steps ...hints.Step) {
+func (all *Remarks) Add[T prose.String](name string, text T, steps ...hints.Step) {
 	if text == "" {
 		return
 	}
-	r := all.of(text)
+	r := all.of(prose.Of(text))
 	if name != "" && !slices.Contains(r.Names, name) {
 		r.Names = append(r.Names, name)
 	}
@@ -72,7 +72,7 @@ func (all *Remarks) Add(name, text string, steps ...hints.Step) {
 }
 
 // of returns the remark with a text, which it adds if necessary.
-func (all *Remarks) of(text string) *Remark {
+func (all *Remarks) of(text prose.Text) *Remark {
 	i := slices.IndexFunc(*all, func(r Remark) bool { return r.Text == text })
 	if i < 0 {
 		i = len(*all)

@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -52,7 +53,7 @@ type Outcome struct {
 	Lost           *admin.Loss `json:"lost"`
 	ConflictImages []string    `json:"conflict_images,omitempty"`
 	Gateways       []Gateway   `json:"gateways,omitempty"`
-	Reason         string      `json:"reason,omitempty"`
+	Reason         prose.Text  `json:"reason,omitempty"`
 	// Sides is set if the operator has to choose between this site's history and another. Namesake is set with it if they
 	// are those of unrelated directories.
 	Sides    *api.Split `json:"sides,omitempty"`

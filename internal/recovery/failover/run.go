@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
@@ -50,7 +51,7 @@ type Config struct {
 	// Progress is told how many directories have passed a stage. Ask passes on commands for a site without a client.
 	// They are never called concurrently.
 	Progress func(stage string, done, total int)
-	Ask      func(site string, commands []string)
+	Ask      func(site string, commands []prose.Text)
 }
 
 // Move makes a site the primary of a scope. Call [Move.Check], and then [Move.Run].
@@ -234,7 +235,7 @@ func (m *Move) connect(ctx context.Context) error {
 			case err == nil: // it leads to another site
 				c.Close()
 			case !m.Force:
-				m.notes.Add("", err.Error())
+				m.notes.Add("", prose.Of(err))
 			}
 		}
 		if p.client == nil {
@@ -546,17 +547,17 @@ func (m *Move) askOperator() {
 		if p.client != nil {
 			continue
 		}
-		var commands []string
+		var commands []prose.Text
 		// One command may demote the whole scope only if every primary there is ready to move. Otherwise, it would also
 		// demote directories that are to stay or are not ready.
 		whole := len(m.asked) == 0 && m.count(func(t *task) bool { return t.there.primary() && !t.wasReady }) == 0
 		for _, t := range m.tasks {
-			command := ""
+			var command prose.Text
 			switch {
 			case t.peer != p || m.asked[t.name.Path]:
 				continue
 			case t.step == Overrule && t.sent == Overrule:
-				command = hints.Resync(t.name, p.place(), m.site).String()
+				command = hints.Resync(t.name, p.place(), m.site).Text()
 			case !m.switching || t.step != Switch:
 				continue
 			case whole:

@@ -177,7 +177,7 @@ func condensed(steps hints.Line, paths []string) hints.Line {
 			return steps
 		}
 		blank := step.With(at, "")
-		if names != nil && blank.String() != common.String() {
+		if names != nil && blank.Text() != common.Text() {
 			return steps
 		}
 		common = blank

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 )
@@ -23,7 +24,7 @@ func TestCondensedCommandsAffectTheSameDirectories(t *testing.T) {
 		{"failback %s", "vms/a/... vms/b", "failback vms/a/...; failback vms/b"},
 	} {
 		steps := lists.Map(strings.Fields(c.names), func(name string) hints.Step {
-			return hints.ReadRemedy("tidemark " + fmt.Sprintf(c.command, name)).Steps[0]
+			return hints.StepOf(prose.Read("tidemark " + fmt.Sprintf(c.command, name)).Commands()[0])
 		})
 		if got := strings.ReplaceAll(strings.Join(lists.Map(condensed(steps, paths), hints.Step.String), "; "), "tidemark ", ""); got != c.want {
 			t.Errorf("%q, want %q", got, c.want)
@@ -59,7 +60,7 @@ func afterForce(forced, earlier, own string) *Move {
 
 func waysBack(r Report) (arguments []string) {
 	for _, left := range r.Left {
-		for _, command := range left.Commands {
+		for _, command := range lists.Map(left.Commands, prose.Text.String) {
 			if _, rest, found := strings.Cut(command, " failback "); found {
 				arguments = append(arguments, rest)
 			}

@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/admin"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -47,7 +48,7 @@ func (m *Move) checkThirdSites(ctx context.Context) {
 		})
 	}
 	if err := group.Wait(); err != nil {
-		m.notes.Add("", "not all copies at third sites were checked: "+err.Error())
+		m.notes.Add("", prose.Sprintf("not all copies at third sites were checked: %s", err))
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/guest"
 	"tidemark/internal/proto/api"
@@ -95,7 +96,7 @@ func (a *assessment) checkMember(g *member, final bool) {
 
 	// The point in time that --at names was not found in this directory's history.
 	if g.momentErr != nil && (final || s.Action != Failback) {
-		a.unsafe.Add(name, "it cannot go back to that moment: "+g.momentErr.Error())
+		a.unsafe.Add(name, prose.Sprintf("it cannot go back to that moment: %s", g.momentErr))
 	}
 	if note := g.moment.ClockNote; note != "" {
 		a.Warnings.Add(name, note)
@@ -103,7 +104,7 @@ func (a *assessment) checkMember(g *member, final bool) {
 }
 
 func (a *assessment) problem(g *member, format string, args ...any) {
-	a.Problems.Add(g.name.String(), fmt.Sprintf(format, args...))
+	a.Problems.Add(g.name.String(), prose.Sprintf(format, args...))
 }
 
 // checkSites looks for site names that match no site, and for hypervisors that do not answer or belong to two sites.
@@ -130,9 +131,9 @@ func (a *assessment) checkSites() {
 		switch {
 		case h.err == nil:
 		case h.here:
-			a.Problems.Add("", h.err.Error())
+			a.Problems.Add("", prose.Of(h.err))
 		default:
-			a.Warnings.Add("", h.err.Error())
+			a.Warnings.Add("", prose.Of(h.err))
 		}
 	}
 }
@@ -144,7 +145,7 @@ func (a *assessment) checkNames() {
 	missing := s.Plan.Missing(s.names(func(*member) bool { return true }))
 	for _, name := range slices.Sorted(maps.Keys(missing)) {
 		if s.concerns(name) {
-			a.Problems.Add(name, missing[name].Error())
+			a.Problems.Add(name, prose.Of(missing[name]))
 		}
 	}
 	if !s.moves() && len(s.names((*member).isGuest)) == 0 {
@@ -199,7 +200,7 @@ func (a *assessment) checkWithoutDefinition(g *member) {
 		// A missing definition fails a drill. In a real move it is only a warning, so that the other guests still start.
 		a.problem(g, "%v", g.err)
 	default:
-		a.Warnings.Add(name, "only the disks move: "+g.err.Error())
+		a.Warnings.Add(name, prose.Sprintf("only the disks move: %s", g.err))
 		a.OnlyDisks = append(a.OnlyDisks, name)
 	}
 }
@@ -237,11 +238,11 @@ func (a *assessment) checkTrials(g *member) {
 		if err != nil && chosen.err != nil {
 			a.problem(g, "%v", err)
 		} else if err != nil {
-			a.Warnings.Add(name, err.Error())
+			a.Warnings.Add(name, prose.Of(err))
 		}
 	}
 	for _, warning := range warningsOf(chosen.Started) {
-		if warning == chosen.HookWarning {
+		if warning.String() == chosen.HookWarning {
 			a.problem(g, "%s", LacksHook(at.uri))
 		} else {
 			a.Warnings.Add(name, warning)
@@ -277,7 +278,7 @@ func (c localCopy) flaw(t Targets) (why string) {
 // ignore.
 func (a *assessment) checkStoppable(g *member) {
 	const remedy = "name its hypervisor in the plan, by a URI that works from this machine, or store its site with `tidemark context add NAME --ssh root@HOST`"
-	why := ""
+	why := prose.Text("")
 	twice, choices := overview.RunsTwice(g.copy.status.Guest)
 	active := g.active()
 	// The record from this site's replica gives some host the permit, and no hypervisor of another site shows the
@@ -286,16 +287,16 @@ func (a *assessment) checkStoppable(g *member) {
 
 	switch {
 	case len(active) > 1:
-		why = fmt.Sprintf("it runs both on %s and on %s: compare the two sides, and power off the one whose writes you give up",
+		why = prose.Sprintf("it runs both on %s and on %s: compare the two sides, and power off the one whose writes you give up",
 			active[0].host.uri, active[1].host.uri)
 		a.unsafe.Add(g.name.String(), why, hints.Here("mirror", "status", g.name.Pool))
 		a.twice = append(a.twice, g)
 		return
 	case twice != "" && len(g.instances) < 2: // the hypervisors have reported it, and the move has not seen both domains itself
-		why = twice + "; " + choices.String()
+		why = prose.Sprintf("%s; %s", twice, choices.Text())
 	case len(active) == 1 || g.arrived: // the move knows where it runs, or need not stop it
 	case len(g.users) > 0:
-		why = fmt.Sprintf("it seems to run where the plan cannot stop it, because %s has its disks open: shut it down, or %s",
+		why = prose.Sprintf("it seems to run where the plan cannot stop it, because %s has its disks open: shut it down, or %s",
 			strings.Join(g.users, ", "), remedy)
 	case mayHoldPermitAway:
 		why = "it may be running at the other site: store a context of that site, or " + remedy
@@ -307,7 +308,7 @@ func (a *assessment) checkStoppable(g *member) {
 // it offers one command line that powers off these guests there.
 func (a *assessment) offerPowerOffs() {
 	for _, h := range a.survey.hosts {
-		choice := failover.Remark{Text: "to give up what runs on " + h.uri + " of site " + h.site + ", cut its power"}
+		choice := failover.Remark{Text: prose.Sprintf("to give up what runs on %s of site %s, cut its power", h.uri, h.site)}
 		var steps hints.Line
 		for _, g := range a.twice {
 			if i, runs := lists.Find(g.active(), func(i instance) bool { return i.host == h }); runs {

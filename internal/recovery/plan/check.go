@@ -10,6 +10,7 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/guest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -82,7 +83,7 @@ func (s *survey) checkSite(ctx context.Context) (Readiness, error) {
 	defer cancel()
 	available, err := api.MirrorAvailable.Call(ctx, s.Here.Client, api.PoolFilter{Pool: s.Scope.Pool})
 	if err != nil {
-		available.Directories = []api.AvailableDirectory{{Error: err.Error()}}
+		available.Directories = []api.AvailableDirectory{{Error: prose.Of(err)}}
 	}
 	for _, row := range available.Directories {
 		s.checkMirrored(&r, row)
@@ -106,7 +107,7 @@ func (s *survey) checkMirrored(r *Readiness, row api.AvailableDirectory) {
 
 	const lost = "this site has no replica, so it would not come back"
 	add := hints.Here("mirror", "add", row.Directory)
-	removed := row.IsRemovedHere()
+	removed := row.RemovedHere
 	primaryNowhere := row.Site == ""
 	switch {
 	case primaryNowhere && (removed || slices.Contains(s.ended, row.Directory)): // it was removed on purpose
@@ -160,7 +161,7 @@ func (a *assessment) checkNetworkNames() {
 func (p *Plan) checkPrograms(r *Readiness, action Action) {
 	for _, c := range p.commands(action) {
 		if err := c.check(filepath.Dir(p.File)); err != nil {
-			r.Problems.Add("", err.Error())
+			r.Problems.Add("", prose.Of(err))
 		}
 	}
 }

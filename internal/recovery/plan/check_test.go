@@ -16,15 +16,15 @@ func TestCheckFindsGuestsThatWouldNotComeBack(t *testing.T) {
 	for _, c := range []struct{ directory, primary, reason, problem, warning string }{
 		{"vms/db", "east", "", "", ""},
 		{"vms/new", "east", "", "would not come back", ""},
-		{"vms/new", "east", api.ReasonRemovedHere, "under volumes", ""},
-		{"vms/new", "", api.ReasonRemovedHere, "", ""},
-		{"vms/scratch", "east", api.ReasonRemovedHere, "", "would not come back"},
+		{"vms/new", "east", "removed here", "under volumes", ""},
+		{"vms/new", "", "removed here", "", ""},
+		{"vms/scratch", "east", "removed here", "", "would not come back"},
 		{"vms/ended", "", "", "", ""},
 		{"vms/ended", "east", "", "would not come back", ""},
 		{"", "east", "", "", "could not be asked"},
 	} {
 		var r Readiness
-		s.checkMirrored(&r, api.AvailableDirectory{Directory: c.directory, Site: c.primary, Reason: c.reason})
+		s.checkMirrored(&r, api.AvailableDirectory{Directory: c.directory, Site: c.primary, RemovedHere: c.reason != ""})
 		expectError(t, r.Err(), c.problem)
 		expectError(t, sumUp(r.Warnings), c.warning)
 	}

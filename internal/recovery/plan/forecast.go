@@ -3,12 +3,12 @@ package plan
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/hypervisor"
@@ -54,7 +54,7 @@ func (a *assessment) forecastDrill(ctx context.Context) {
 			remote = true
 		}
 		if err := h.tryDrill(ctx, slices.Sorted(maps.Values(s.Plan.Drill.Networks))); err != nil {
-			a.Warnings.Add("", drillFails+err.Error())
+			a.Warnings.Add("", prose.Sprintf("%s%s", drillFails, err))
 		}
 	}
 
@@ -75,24 +75,24 @@ func (a *assessment) forecastDrill(ctx context.Context) {
 
 // doubtOfCheck returns why a guest may fail its check in a drill even though it boots, or "". d is the guest's
 // definition. remote is true if its hypervisor may be another machine than the one that runs the drill.
-func (p *Plan) doubtOfCheck(guest string, d *definition.Definition, remote bool) string {
+func (p *Plan) doubtOfCheck(guest string, d *definition.Definition, remote bool) prose.Text {
 	c, err := p.DrillCheck(guest, d)
 	isolatedPort := c.Port != "" && !p.Drill.Connects(d)
 	switch {
 	case err != nil:
-		return drillFails + err.Error()
+		return prose.Sprintf("%s%s", drillFails, err)
 	case c.Agent && !d.Agent:
-		return drillFails + ErrNoAgent.Error()
+		return prose.Sprintf("%s%s", drillFails, ErrNoAgent)
 	case isolatedPort && len(d.Interfaces) == 0:
 		return drillFails + "its check needs a port, and it has no network"
 	case isolatedPort && c.Port[0] != ':':
-		return drillFails + c.Port + " is outside the isolated network: write only the port under drill.guests"
+		return prose.Sprintf("%s%s is outside the isolated network: write only the port under drill.guests", drillFails, c.Port)
 	case isolatedPort && remote:
 		return "a drill reaches its port only if the command runs on its hypervisor, and the guest uses DHCP"
 	case isolatedPort:
 		return "a drill reaches its port only if the guest uses DHCP"
 	case len(c.Command) > 0 && p.Drill.Checks[guest].implicit():
-		return fmt.Sprintf("a drill accepts the check %q only if that finds the guest by $TIDEMARK_DOMAIN, or is under drill.guests", c.Command[0])
+		return prose.Sprintf("a drill accepts the check %q only if that finds the guest by $TIDEMARK_DOMAIN, or is under drill.guests", c.Command[0])
 	}
 	return ""
 }

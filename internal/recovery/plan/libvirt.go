@@ -5,10 +5,11 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/device"
 	"tidemark/internal/guest"
@@ -149,15 +150,15 @@ func (d *libvirtDriver) tryDrill(ctx context.Context, networks []string) error {
 	return nil
 }
 
-func warningsOf(s guest.Started) []string {
+func warningsOf(s guest.Started) []prose.Text {
 	if len(s.Omitted) == 0 {
 		return s.Warnings
 	}
-	return append(s.Warnings, OmissionWarning(s.Omitted))
+	return append(s.Warnings, OmissionWarning(lists.Map(s.Omitted, prose.Plain)))
 }
 
 // OmissionWarning returns the warning for what a start leaves out of a definition.
-func OmissionWarning(omitted []string) string { return LeftOut + strings.Join(omitted, ", ") }
+func OmissionWarning(omitted []prose.Text) prose.Text { return LeftOut + prose.Join(omitted, ", ") }
 
 func (d *libvirtDriver) sync(ctx context.Context, at location, domain string) error {
 	_, err := guest.SyncDomain(ctx, at.site, d.host, domain)

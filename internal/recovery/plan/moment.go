@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -169,5 +170,5 @@ func (s liveStorage) await(ctx context.Context, host api.Target, job api.Job) (e
 	if job.Ending == events.JobCompleted {
 		return nil
 	}
-	return cmp.Or(err, ctx.Err(), fmt.Errorf("its restore has not completed: %s", cmp.Or(job.Error, string(job.Ending))))
+	return cmp.Or(err, ctx.Err(), prose.Errorf("its restore has not completed: %s", cmp.Or(job.Error, prose.Plain(string(job.Ending)))))
 }

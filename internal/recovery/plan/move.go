@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/guest"
 	"tidemark/internal/proto/api"
@@ -132,7 +133,7 @@ func (m *Move) Check(ctx context.Context) (_ failover.Plan, _ Readiness, err err
 		if m.Force {
 			text = "these guests still run, and their power is cut"
 		}
-		p.Dangers = append(p.Dangers, failover.Remark{Text: text, Names: running})
+		p.Dangers = append(p.Dangers, failover.Remark{Text: prose.Plain(text), Names: running})
 	}
 	if m.goesBack() && !p.Refused() {
 		p.Dangers = append(p.Dangers, failover.Remark{Text: "the guests' disks go back to that moment, and a mark keeps their newer state"})
@@ -439,7 +440,7 @@ func (m *Move) missing() (results []Result) {
 	for _, group := range m.Plan.Order(m.Plan.Named()) {
 		for _, name := range group.Guests {
 			if m.concerns(name) && missing[name] != nil {
-				results = append(results, Result{Guest: name, Group: group.Name, State: NotStarted, Detail: missing[name].Error()})
+				results = append(results, Result{Guest: name, Group: group.Name, State: NotStarted, Detail: prose.Of(missing[name])})
 			}
 		}
 	}
@@ -470,7 +471,7 @@ func (m *Move) start(ctx context.Context, name string) (Machine, error) {
 	stayOff := m.Plan.KeepsOff(name) && (!runs || m.mustStop(g))
 	machine, started, err := h.start(ctx, g.here, stayOff)
 	for _, warning := range warningsOf(started) {
-		if !m.Force || warning != started.FormerHostWarning { // in a forced move, stopAll reports what may still run
+		if !m.Force || warning.String() != started.FormerHostWarning { // in a forced move, stopAll reports what may still run
 			m.leave(g, warning)
 		}
 	}
@@ -481,7 +482,7 @@ func (m *Move) start(ctx context.Context, name string) (Machine, error) {
 }
 
 // leave notes something that the operator has to do.
-func (m *Move) leave(g *member, text string, steps ...hints.Step) {
+func (m *Move) leave[T prose.String](g *member, text T, steps ...hints.Step) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.left.Add(g.name.String(), text, steps...)

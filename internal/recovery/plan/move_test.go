@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/guest"
 	"tidemark/internal/guest/record"
 	"tidemark/internal/proto/api"
@@ -203,14 +205,14 @@ func TestRepeatedMoveClaimsNoRecoveryTime(t *testing.T) {
 func TestAdviceKeepsThePlan(t *testing.T) {
 	m := NewMove(Config{Plan: &Plan{File: "/our plan.toml"}}, nil)
 	got := m.withPlan(failover.Remarks{failover.Remark{}.With(hints.Line{hints.Place{Site: "east"}.Step("failback", "vms")}, hints.Line{hints.Here("status")})})
-	expect(t, got[0].Commands, []string{"tidemark --only-at east failback --plan '/our plan.toml' vms", "tidemark status"})
+	expect(t, lists.Map(got[0].Commands, prose.Text.String), []string{"tidemark --only-at east failback --plan '/our plan.toml' vms", "tidemark status"})
 }
 
 func TestAmbiguousMomentIsReported(t *testing.T) {
 	w := newWorld(t, "")
 	w.clockNote = "the clock went back"
 	r := w.expectMove(Config{At: api.PointInTime{Position: 7}}, allRunning, "")
-	expect(t, slices.ContainsFunc(r.Left, func(left failover.Remark) bool { return left.Text == w.clockNote }), true)
+	expect(t, slices.ContainsFunc(r.Left, func(left failover.Remark) bool { return left.Text.String() == w.clockNote }), true)
 }
 
 func TestMoveRefusesOneHostForBothSites(t *testing.T) {
@@ -294,7 +296,7 @@ func TestGuestsThatRunTwiceGetACommandForEachSide(t *testing.T) {
 	expectError(t, err, "")
 	var commands []string
 	for _, problem := range ready.Problems {
-		commands = append(commands, problem.Commands...)
+		commands = append(commands, lists.Map(problem.Commands, prose.Text.String)...)
 	}
 	expect(t, commands, []string{
 		"tidemark mirror status vms",

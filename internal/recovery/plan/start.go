@@ -12,6 +12,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 )
 
 // startsMax bounds the guests that are being defined and started at once: libvirtd takes five calls of one client at a
@@ -56,7 +57,7 @@ type Result struct {
 	Hypervisor string `json:"hypervisor,omitempty"`
 	State      State  `json:"state"`
 	// Detail is the evidence for the state, or the cause of a failure.
-	Detail string `json:"detail"`
+	Detail prose.Text `json:"detail"`
 	// Seconds is the time from the guest's start until UpAt, when it passed its check.
 	Seconds float64   `json:"seconds,omitempty"`
 	UpAt    time.Time `json:"up_at,omitzero"`
@@ -122,7 +123,7 @@ func (s Starter) startGroup(ctx context.Context, g Group) []Result {
 			r := &results[i]
 			*r = Result{Guest: guest, Group: g.Name, Domain: m.Domain, Hypervisor: m.Hypervisor, State: NotStarted}
 			if err != nil {
-				r.Detail = err.Error()
+				r.Detail = prose.Of(err)
 				return
 			}
 			if m.Off {
@@ -156,7 +157,7 @@ func (s Starter) start(ctx context.Context, guest string) (m Machine, err error)
 }
 
 // check waits until a started guest passes its check, and returns its state with the evidence or the cause of a failure.
-func (s Starter) check(ctx context.Context, r Result, probe Probe) (_ State, detail string) {
+func (s Starter) check(ctx context.Context, r Result, probe Probe) (_ State, detail prose.Text) {
 	c := s.Plan.CheckOf(r.Guest, s.Action)
 	// If the plan does not say how to check, ask the guest agent, provided that the domain has a channel for it.
 	if c.implicit() {
@@ -167,11 +168,11 @@ func (s Starter) check(ctx context.Context, r Result, probe Probe) (_ State, det
 	err := s.Log.doWithOutput("check", r.Guest, func() (string, error) { return c.await(ctx, probe, filepath.Dir(s.Plan.File), env) })
 	switch {
 	case err != nil:
-		return NotUp, err.Error()
+		return NotUp, prose.Of(err)
 	case c.Empty():
-		return Running, c.String()
+		return Running, prose.Plain(c.String())
 	}
-	return Up, c.String()
+	return Up, prose.Plain(c.String())
 }
 
 // hook runs one of the plan's programs as a step of the log. An empty command does nothing.

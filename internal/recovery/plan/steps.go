@@ -4,15 +4,17 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"tidemark/internal/base/prose"
 )
 
 // Step is one thing that a run has done.
 type Step struct {
-	Name    string    `json:"name"`
-	Guest   string    `json:"guest,omitempty"`
-	Began   time.Time `json:"began"`
-	Seconds float64   `json:"seconds"`
-	Error   string    `json:"error,omitempty"`
+	Name    string     `json:"name"`
+	Guest   string     `json:"guest,omitempty"`
+	Began   time.Time  `json:"began"`
+	Seconds float64    `json:"seconds"`
+	Error   prose.Text `json:"error,omitempty"`
 	// Output is the end of what a program has printed.
 	Output string `json:"output,omitempty"`
 }
@@ -40,7 +42,7 @@ func (l *Log) doWithOutput(name, guest string, step func() (string, error)) erro
 	s.Seconds = time.Since(s.Began).Seconds()
 	s.Output = output
 	if err != nil {
-		s.Error = err.Error()
+		s.Error = prose.Of(err)
 	}
 	if l.Ended != nil {
 		l.Ended(*s)

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/internal/admin"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/guest"
 	"tidemark/internal/recovery/failover"
 )
@@ -128,14 +129,14 @@ func (m *Move) returnAll(ctx context.Context, guests []string, r failover.Report
 			reason := cmp.Or(outcomeOf(r, g).Reason, "its directory has not moved")
 			result := Result{Guest: name, Group: group.Name, State: Stayed, Detail: reason}
 			if err := m.stops[g]; err != nil {
-				result.Detail = err.Error()
+				result.Detail = prose.Of(err)
 			}
 			// active shows where the guest ran before the move stopped it.
 			if active := g.active(); len(active) == 0 {
 				result.State = Down
 			} else if err := m.restart(ctx, g, active[0].host); err != nil {
 				result.State = Down
-				result.Detail += "; not started again: " + err.Error()
+				result.Detail += prose.Sprintf("; not started again: %s", err)
 			} else {
 				result.Domain = active[0].Domain
 				result.Hypervisor = active[0].host.uri

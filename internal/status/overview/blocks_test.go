@@ -38,7 +38,7 @@ func TestDamageOfAStandbyNeedsAttention(t *testing.T) {
 		t.Fatalf("%+v", warnings)
 	}
 	for i, w := range want {
-		if got := warnings[i]; got.Condition != w.condition || !strings.Contains(got.Message, w.message) || !strings.Contains(got.Do, w.do) {
+		if got := warnings[i]; got.Condition != w.condition || !strings.Contains(got.Message.String(), w.message) || !strings.Contains(got.Do.String(), w.do) {
 			t.Errorf("got %+v, want %+v", got, w)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
@@ -20,11 +21,11 @@ type Cause struct {
 	Rank     condition.Rank     `json:"-"`
 	Severity condition.Severity `json:"severity"`
 	// What is a site, a node, a directory, or several directories with their number.
-	What    string `json:"what"`
-	Message string `json:"message"`
+	What    string     `json:"what"`
+	Message prose.Text `json:"message"`
 	// Advice is the remedy in words, and may be empty. It leads up to Command, which is one line for a shell.
-	Advice  string `json:"advice,omitempty"`
-	Command string `json:"command"`
+	Advice  prose.Text `json:"advice,omitempty"`
+	Command prose.Text `json:"command"`
 	// Remedy is the value that Advice and Command are made from. The warnings have the alternative remedies.
 	Remedy hints.Remedy `json:"-"`
 	// Directories are those that it concerns, by name.
@@ -331,17 +332,17 @@ func (g *grouping) describe(c Cause) Cause {
 
 	// With several warnings, the subject and the message must stand for them all.
 	own := g.directoriesOf(c.Warnings...)
-	messages := slices.Compact(lists.Map(c.Warnings, func(w Warning) string { return w.Message }))
+	messages := slices.Compact(lists.Map(c.Warnings, func(w Warning) prose.Text { return w.Message }))
 	switch {
 	case len(c.Warnings) == 1:
 	case first.Directory == "":
 		c.Message = Some(messages, namesShown)
 	case len(own) == 1:
-		c.Message += fmt.Sprintf(" (and %d more of this kind)", len(c.Warnings)-1)
+		c.Message += prose.Sprintf(" (and %d more of this kind)", len(c.Warnings)-1)
 	default:
 		c.What = fmt.Sprintf("%d directories in %s", len(own), Some(enclosing(own), namesShown))
 		if len(messages) > 1 || first.What != first.Directory {
-			c.Message = "such as " + first.What + ": " + first.Message
+			c.Message = prose.Sprintf("such as %s: %s", first.What, first.Message)
 		}
 	}
 	return c.With(g.remedy(c, own))

@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 )
@@ -36,7 +37,7 @@ func wantCommands(t *testing.T, s Survey, want ...string) {
 	for _, c := range causes {
 		held += len(c.Warnings) + len(c.Consequences)
 	}
-	got := lists.Map(causes, func(c Cause) string { return strings.TrimPrefix(c.Command, "tidemark ") })
+	got := lists.Map(causes, func(c Cause) string { return strings.TrimPrefix(c.Command.String(), "tidemark ") })
 	if !slices.Equal(got, want) || held != len(s.Warnings()) {
 		t.Errorf("%q with %d of %d warnings, want %q", got, held, len(s.Warnings()), want)
 	}
@@ -189,7 +190,7 @@ func TestResyncWidensOnlyIfTheTreeWouldDoIt(t *testing.T) {
 	two := func(state, flags string, broken bool) Survey {
 		return twenty(func(i int, s *api.Status) {
 			if i < 2 {
-				s.Role, s.State, s.Broken, s.Error = events.Slave, state, broken, "run `tidemark mirror resync "+flags+s.Name+"`"
+				s.Role, s.State, s.Broken, s.Error = events.Slave, state, broken, prose.Sprintf("run `tidemark mirror resync %s%s`", flags, s.Name)
 			}
 		})
 	}
@@ -261,7 +262,7 @@ func TestCommandRunsWhereItCanWork(t *testing.T) {
 	wantCommands(t, full, "--only-at west df")
 	full.Details.Contacts.Peers = []api.Contact{{Site: "west", State: api.Unreachable}}
 	wantCommands(t, full, "mirror peer list vms", "--only-at west df")
-	if got := full.Causes(full.Warnings())[1].Advice; !strings.HasPrefix(got, "site west is not reached") {
+	if got := full.Causes(full.Warnings())[1].Advice.String(); !strings.HasPrefix(got, "site west is not reached") {
 		t.Error(got)
 	}
 }

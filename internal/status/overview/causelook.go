@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
 )
@@ -27,14 +28,14 @@ func (g *grouping) lookAfter(byHand hints.Advice, c Cause) hints.Remedy {
 		steps = showAll()
 	}
 	if len(byHand) > 0 {
-		purpose = byHand.String() + "; " + purpose
+		purpose = byHand.Text() + "; " + purpose
 	}
 	return hints.Remedy{Purpose: purpose, Steps: steps}
 }
 
 // look returns a read-only command that tells more about a cause than its warnings do, and the words that introduce the
 // command. steps is empty if there is no such command.
-func (g *grouping) look(c Cause) (purpose string, steps hints.Line) {
+func (g *grouping) look(c Cause) (purpose prose.Text, steps hints.Line) {
 	each := func(words ...string) hints.Line {
 		return forScopes(hints.Here(append(words, anyDirectory)...), enclosing(c.Directories))
 	}

@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
@@ -20,8 +21,8 @@ func isBlank(word string) bool {
 	return slices.Contains([]string{"AGE", "FILE", "SIZE", "NAME", "SITE"}, word)
 }
 
-// ShowAll is the command that lists every warning with all its remedies.
-const ShowAll = "tidemark status --all"
+// ShowAll returns the command that lists every warning with all its remedies.
+func ShowAll() prose.Text { return hints.Command("status", "--all") }
 
 func showAll() hints.Line { return hints.Line{hints.Here("status", "--all")} }
 
@@ -32,7 +33,7 @@ func showAll() hints.Line { return hints.Line{hints.Here("status", "--all")} }
 func (g *grouping) remedy(c Cause, directories []string) hints.Remedy {
 	if move := g.moveRemedy(c, directories); len(move.Steps) > 0 {
 		// The purpose already mentions any unreachable site. Without steps, obstacleTo adds only a lost quorum.
-		move.Purpose = g.obstacleTo(nil) + move.Purpose
+		move.Purpose = prose.Sprintf("%s%s", g.obstacleTo(nil), move.Purpose)
 		return move
 	}
 	first := c.Warnings[0]
@@ -59,9 +60,13 @@ func (g *grouping) remedy(c Cause, directories []string) hints.Remedy {
 	case lead == "":
 		lead = g.purpose(c, offer)
 	case slices.ContainsFunc(c.Warnings, func(w Warning) bool { return leadOf(w) != lead }):
-		lead = "for " + first.What + ", and likewise for the others: " + lead
+		lead = prose.Sprintf("for %s, and likewise for the others: %s", first.What, lead)
 	}
-	r := hints.Remedy{Purpose: strings.TrimSuffix(g.obstacleTo(steps)+lead, ", "), Steps: steps}
+	obstacle := g.obstacleTo(steps)
+	if lead == "" {
+		obstacle = strings.TrimSuffix(obstacle, ", ")
+	}
+	r := hints.Remedy{Purpose: prose.Plain(obstacle) + lead, Steps: steps}
 	if first.IsAtPeer() {
 		r.Effect = offer.Effect // which counts the directories that the line leaves out
 	}
@@ -95,15 +100,15 @@ func firstOffer(w Warning) (byHand hints.Advice, offer hints.Remedy) {
 }
 
 // leadOf returns the text of a warning's remedies up to the first command that can be run on any machine.
-func leadOf(w Warning) string {
+func leadOf(w Warning) prose.Text {
 	byHand, offer := firstOffer(w)
-	return byHand.Or(offer.Purpose).String()
+	return byHand.Or(offer.Purpose).Text()
 }
 
 // purpose returns an introduction for offer, the command of a cause whose warnings have no introduction for it. The
 // text says what the command gives up and does, which a warning shows only as a shell comment after the command. For
 // several split brains, it sums up the loss over all their directories. It returns "" if there is nothing to say.
-func (g *grouping) purpose(c Cause, offer hints.Remedy) string {
+func (g *grouping) purpose(c Cause, offer hints.Remedy) prose.Text {
 	first := c.Warnings[0]
 	row := g.rows[first.Directory]
 	severalSplits := len(c.Warnings) > 1 && c.Condition == condition.SplitBrain
@@ -112,7 +117,7 @@ func (g *grouping) purpose(c Cause, offer hints.Remedy) string {
 		splits := Splits(lists.Map(c.Warnings, func(w Warning) Mirror { return g.rows[w.Directory].Mirror }))
 		splits = slices.DeleteFunc(splits, func(m Mirror) bool { return m.Split == nil })
 		keep := row.Split.Keep
-		return "keep the history of " + keep + "; this gives up " + splits.givenUpFor(keep) + ", and saves that in conflict images"
+		return prose.Sprintf("keep the history of %s; this gives up %s, and saves that in conflict images", keep, splits.givenUpFor(keep))
 	}
 	if outcome := offer.Outcome(", and "); outcome != "" && first.Directory != "" {
 		return "this " + outcome
@@ -297,7 +302,7 @@ func commonStep(warnings []Warning, directories []string) (common hints.Step) {
 			if i > 0 && !step.Is("mirror peer") {
 				step = step.With(i, anyDirectory)
 			}
-			if common.Words != nil && common.String() != step.String() {
+			if common.Words != nil && common.Text() != step.Text() {
 				return hints.Step{}
 			}
 			common = step
@@ -324,7 +329,7 @@ func orShowAll(steps hints.Line) hints.Line {
 
 // SingleMasterCommand returns the command line that gives the directories a safe number of masters. If that would take
 // too many commands, it returns `status --all`.
-func (s Survey) SingleMasterCommand(directories []string) string {
+func (s Survey) SingleMasterCommand(directories []string) prose.Text {
 	step := hints.Here("cluster", "set", anyDirectory, "--masters", strconv.Itoa(api.SafeMasters))
-	return orShowAll(forScopes(step, s.Map.exactly(directories, sparesNone))).String()
+	return orShowAll(forScopes(step, s.Map.exactly(directories, sparesNone))).Text()
 }

@@ -29,7 +29,7 @@ func TestCopiesAreShown(t *testing.T) {
 	}
 	var got []string
 	for _, w := range Merge(append(a.Warnings(), line("p/b").Warnings()...)) {
-		got = append(got, w.What+": "+w.Message)
+		got = append(got, w.What+": "+w.Message.String())
 	}
 	if want := []string{
 		"p/a: no_quorum, so nothing is written: too few", "p/b: no_quorum, so nothing is written: too few",
@@ -45,7 +45,7 @@ func TestLostMastersAreToldOnceWithAWayOut(t *testing.T) {
 			Masters: masters, Owner: "n1", Outcome: events.OutcomeNoQuorum, Reason: "too few", Nodes: make([]api.Member, 2),
 		}}, &api.Status{Role: events.Master})
 		line.State, line.Error = "no_quorum", "too few"
-		if all := line.Warnings(); len(all) != 1 || !strings.HasSuffix(all[0].Do, want) {
+		if all := line.Warnings(); len(all) != 1 || !strings.HasSuffix(all[0].Do.String(), want) {
 			t.Errorf("%d masters: %+v", masters, all)
 		}
 	}
@@ -60,7 +60,7 @@ func TestHealthyOwnerIsNotReportedMissing(t *testing.T) {
 func TestALogWithoutQuorumIsToldFirst(t *testing.T) {
 	now := time.Now()
 	m := Map{Site: api.Site{NoQuorum: true, Silent: []api.Instance{{Node: "n2", Since: events.InstantOf(now)}}}}
-	if all := Merge(m.Warnings(now)); len(all) != 2 || !strings.HasPrefix(all[0].Message, "it has no quorum") {
+	if all := Merge(m.Warnings(now)); len(all) != 2 || !strings.HasPrefix(all[0].Message.String(), "it has no quorum") {
 		t.Errorf("%+v", all)
 	}
 	if shown := (Mirror{Cluster: &api.Cluster{Masters: 3, Outcome: events.OutcomeNoQuorum}}).ShownQuorum(); shown != "no_quorum" {
@@ -82,7 +82,7 @@ func TestRecoveryNamesAwaitedClients(t *testing.T) {
 		t.Fatalf("%s: %+v", line.ShownState(), found)
 	}
 	for _, want := range []string{"12s more", "42s at most", "0000000000000007 (host7)", "requests from 42 after 0.9", "tidemark client evict vms/a"} {
-		if !strings.Contains(found[0].Message+found[0].Do, want) {
+		if !strings.Contains(found[0].Message.String()+found[0].Do.String(), want) {
 			t.Errorf("%+v lacks %q", found[0], want)
 		}
 	}
@@ -104,7 +104,7 @@ func TestAbsentClientWarnsOnlyIfSomethingIsAtStake(t *testing.T) {
 	} {
 		c.client.ID = 7
 		found := attended(api.ClientsStatus{AbsentClients: []api.KnownClient{c.client}}).Warnings()
-		if len(found) != 1 || found[0].Rank != c.rank || found[0].Rank.Critical() || !strings.HasSuffix(found[0].Do, "client "+c.verb+" vms/a 0000000000000007") {
+		if len(found) != 1 || found[0].Rank != c.rank || found[0].Rank.Critical() || !strings.HasSuffix(found[0].Do.String(), "client "+c.verb+" vms/a 0000000000000007") {
 			t.Errorf("%s: %+v", name, found)
 		}
 	}
@@ -116,7 +116,7 @@ func TestClientsThatAreAlikeAreOneLine(t *testing.T) {
 		many = append(many, api.KnownClient{ID: id, State: api.ClientDelayed})
 	}
 	found := attended(api.ClientsStatus{AbsentClients: many}).Warnings()
-	if len(found) != 1 || !strings.HasPrefix(found[0].Message, "100 clients delayed") || !strings.HasSuffix(found[0].Message, "and 95 more") {
+	if len(found) != 1 || !strings.HasPrefix(found[0].Message.String(), "100 clients delayed") || !strings.HasSuffix(found[0].Message.String(), "and 95 more") {
 		t.Errorf("%+v", found)
 	}
 }
@@ -129,7 +129,7 @@ func TestRemovedNodeIsNotToBeStarted(t *testing.T) {
 	}}}}
 	found := row.Warnings()
 	for _, w := range found {
-		if w.Do != "add a node to the site, or ask for fewer copies: tidemark cluster set vms/a --masters 1 --slaves 1" {
+		if w.Do.String() != "add a node to the site, or ask for fewer copies: tidemark cluster set vms/a --masters 1 --slaves 1" {
 			t.Errorf("%+v", w)
 		}
 	}
@@ -149,7 +149,7 @@ func TestEvictedClientThatRunsHasItsImagesCleared(t *testing.T) {
 		row := Row{Mirror: Mirror{Directory: "vms/a"}}
 		c.State = api.ClientEvicted
 		row.AbsentClients = []api.KnownClient{c}
-		if got := row.clientWarnings(); len(got) != 1 || got[0].Rank != condition.Lagging || got[0].Do != want {
+		if got := row.clientWarnings(); len(got) != 1 || got[0].Rank != condition.Lagging || got[0].Do.String() != want {
 			t.Errorf("want %q: %+v", want, got)
 		}
 	}
@@ -164,7 +164,7 @@ func TestSiteWithoutQuorumIsOfferedNoChange(t *testing.T) {
 		for _, noQuorum := range []bool{true, false} {
 			all := Survey{Map: Map{Site: api.Site{NoQuorum: noQuorum}}, Rows: []Row{row}}.Warnings()
 			offered := slices.ContainsFunc(all, func(w Warning) bool {
-				return strings.Contains(w.Do, "cluster set") || strings.Contains(w.Do, "cluster remove")
+				return strings.Contains(w.Do.String(), "cluster set") || strings.Contains(w.Do.String(), "cluster remove")
 			})
 			if offered == noQuorum {
 				t.Errorf("%d masters, no quorum %t: %+v", masters, noQuorum, all)

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -115,7 +116,7 @@ func (d Details) serverWarnings() (found []Warning) {
 		}
 		for _, w := range logWarnings(*node.Log) {
 			if len(d.Damaged) > 1 {
-				w.Message = "at node " + node.Node + ": " + w.Message
+				w.Message = prose.Sprintf("at node %s: %s", node.Node, w.Message)
 			}
 			found = append(found, w)
 		}

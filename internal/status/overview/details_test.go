@@ -26,7 +26,7 @@ func TestFullDiskOfAnotherNodeNeedsAttention(t *testing.T) {
 	found := Details{Damaged: []api.DamagedBlocks{
 		{Node: "n1", Log: &api.LogInfoReply{}}, {Node: "n2", Log: &api.LogInfoReply{FullDisk: "full"}},
 	}}.warnings()
-	if len(found) != 1 || !strings.HasPrefix(found[0].Message, "at node n2: full") {
+	if len(found) != 1 || !strings.HasPrefix(found[0].Message.String(), "at node n2: full") {
 		t.Errorf("%+v", found)
 	}
 	if found = (Details{Log: api.LogInfoReply{FullDisk: "full"}}).warnings(); len(found) != 1 {

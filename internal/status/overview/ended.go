@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
 )
@@ -19,14 +20,14 @@ func EndText(e events.DirectoryEnd) string {
 
 // endDescription describes a replica whose primary has removed the directory or is removing it. Unless the operator has
 // already chosen to keep the copy, the text for a finished removal includes the choices.
-func (m Mirror) endDescription() string {
+func (m Mirror) endDescription() prose.Text {
 	switch {
 	case m.Ended == nil:
 		return "its primary is removing the directory"
 	case m.Ended.Kept:
-		return EndText(*m.Ended) + "; this copy is kept"
+		return prose.Sprintf("%s; this copy is kept", EndText(*m.Ended))
 	}
-	return EndText(*m.Ended) + "; " + m.endChoices().String()
+	return prose.Sprintf("%s; %s", EndText(*m.Ended), m.endChoices().Text())
 }
 
 // endChoices returns the operator's choices for a replica whose primary has removed the directory: keep the copy,

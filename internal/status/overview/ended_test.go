@@ -100,8 +100,8 @@ func TestFailbackAdviceWaitsForASiteThatIsAway(t *testing.T) {
 	goneAgain.Details.Contacts.Peers = []api.Contact{{Site: "west"}}
 	goneAgain.Details.Contacts.Peers[0].State = api.Unreachable
 	for _, s := range []Survey{scattered, goneAgain} {
-		c, _ := lists.Find(s.Causes(s.Warnings()), func(c Cause) bool { return strings.Contains(c.Command, "failback") })
-		if !strings.Contains(c.Advice, "when it is back") {
+		c, _ := lists.Find(s.Causes(s.Warnings()), func(c Cause) bool { return strings.Contains(c.Command.String(), "failback") })
+		if !strings.Contains(c.Advice.String(), "when it is back") {
 			t.Error(c.Advice, c.Command)
 		}
 	}

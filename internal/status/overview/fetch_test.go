@@ -51,7 +51,7 @@ func TestTheFurtherHolderCounts(t *testing.T) {
 		for _, s := range order {
 			r.add(s)
 		}
-		if got := r.Rows([]api.Directory{{ID: "d"}, {ID: "e", State: Stalled, Error: "no node"}}); got[0].Node != "new" || got[1].State != Stalled || got[1].Error != "no node" {
+		if got := r.Rows([]api.Directory{{ID: "d"}, {ID: "e", State: Stalled, Error: "no node"}}); got[0].Node != "new" || got[1].State != Stalled || got[1].Error.String() != "no node" {
 			t.Errorf("%+v", got)
 		}
 	}

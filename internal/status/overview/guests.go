@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
@@ -19,12 +20,12 @@ func RunsTwice(g api.GuestStatus) (message string, do hints.Advice) {
 	}
 	var hosts []string
 	for i, keep := range g.Twice {
-		var steps []string
+		var steps []prose.Text
 		for _, other := range slices.Concat(g.Twice[:i], g.Twice[i+1:]) {
-			steps = append(steps, fmt.Sprintf("`%s` at host %s", guestAt{domain: other.Domain}.virsh("destroy"), other.Host))
+			steps = append(steps, prose.Sprintf("`%s` at host %s", guestAt{domain: other.Domain}.virsh("destroy"), other.Host))
 		}
 		hosts = append(hosts, keep.Host)
-		do = do.Or("to keep the one at " + keep.Host + ", run " + strings.Join(steps, " and "))
+		do = do.Or(prose.Sprintf("to keep the one at %s, run %s", keep.Host, prose.Join(steps, " and ")))
 	}
 	do[0].Purpose = "decide which has the work that you need: " + do[0].Purpose
 	return fmt.Sprintf("its guest %s runs twice: at the hosts %s", g.Twice[0].Domain, strings.Join(hosts, " and ")), do
@@ -53,7 +54,10 @@ func (row Row) hypervisorWarnings() (found []Warning) {
 		for _, t := range r.Troubles {
 			kind := condition.Name(t.Condition)
 			if message, do := guest.advice(kind); message != "" {
-				trouble := strings.TrimSuffix(message+": "+t.Detail, ": ") // the detail may be empty
+				trouble := prose.Plain(message)
+				if t.Detail != "" {
+					trouble += ": " + t.Detail
+				}
 				w := row.warning(kind, do, "its guest %s at host %s %s", r.Domain, r.Host, trouble)
 				found = append(found, w.because(r.Host))
 			}

@@ -28,7 +28,9 @@ func TestWarningsOfAGuest(t *testing.T) {
 		for _, s := range []api.Status{{Role: events.Master}, {Role: events.Slave}, {Role: events.Master, Replaced: &api.Replacement{}}} {
 			s.Name, s.Guest = "vms/web", c.guest
 			all := RowOfStatus(api.ReportedStatus{Status: s}).Warnings()
-			shown := slices.ContainsFunc(all, func(w Warning) bool { return w.Condition == name && strings.Contains(w.Message+w.Do, c.says) })
+			shown := slices.ContainsFunc(all, func(w Warning) bool {
+				return w.Condition == name && strings.Contains(w.Message.String()+w.Do.String(), c.says)
+			})
 			if shown != (s.Replaced == nil || c.replaced) {
 				t.Errorf("%s as %v: %+v", name, s.Role, all)
 			}

@@ -59,7 +59,7 @@ func TestHindranceHasItsCommandAtItsSite(t *testing.T) {
 		if got[0].Condition != c.condition || len(steps) != 1 || steps[0].At.Site != "west" || strings.Join(steps[0].Words, " ") != c.command {
 			t.Errorf("%s: %s, with %s", c.kind, got[0].Condition, got[0].Command)
 		}
-		if m := got[0].Message; !strings.Contains(m, "vms/db") || !strings.HasSuffix(m, "(reported 2s ago)") || strings.Contains(m, "%!") {
+		if m := got[0].Message.String(); !strings.Contains(m, "vms/db") || !strings.HasSuffix(m, "(reported 2s ago)") || strings.Contains(m, "%!") {
 			t.Errorf("%s: %s", c.kind, m)
 		}
 	}
@@ -91,7 +91,7 @@ func TestOneCommandResumesAPool(t *testing.T) {
 	for i := range 20 {
 		rows = append(rows, hinderedAtWest(fmt.Sprint("vms/d", i), api.ReplicaSilent, api.HindrancePaused))
 	}
-	if got := causesAtEast(rows...); len(got) != 1 || !strings.HasSuffix(got[0].Command, " mirror resume dr/...") {
+	if got := causesAtEast(rows...); len(got) != 1 || !strings.HasSuffix(got[0].Command.String(), " mirror resume dr/...") {
 		t.Errorf("%+v", got)
 	}
 }
@@ -108,7 +108,7 @@ func TestPausedSiteResumesItsReplicas(t *testing.T) {
 			warnings = append(warnings, row.Warnings()...)
 		}
 	}
-	if got := s.Causes(warnings); len(got) != 1 || got[0].Command != "tidemark mirror resume vms/..." {
+	if got := s.Causes(warnings); len(got) != 1 || got[0].Command.String() != "tidemark mirror resume vms/..." {
 		t.Errorf("%+v", got)
 	}
 }

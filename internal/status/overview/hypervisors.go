@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
@@ -62,10 +63,10 @@ func ExposureNotes(all []api.Hypervisor) (notes []Cause) {
 		}
 		note := Cause{
 			Condition: "exposed guests", Rank: condition.Noted, What: "host " + h.Host,
-			Message: risk + " would give I/O errors to these exposed guests: " + strings.Join(h.Exposed, ", "),
+			Message: prose.Sprintf("%s would give I/O errors to these exposed guests: %s", risk, strings.Join(h.Exposed, ", ")),
 		}
 		reload := hints.Remedy{
-			Purpose: "at host " + h.Host + ", save and restore them, which pauses each", Steps: hints.Line{hints.Reload(h.Exposed...)},
+			Purpose: prose.Sprintf("at host %s, save and restore them, which pauses each", h.Host), Steps: hints.Line{hints.Reload(h.Exposed...)},
 		}
 		notes = append(notes, note.With(reload))
 	}

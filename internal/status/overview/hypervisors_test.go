@@ -27,10 +27,10 @@ func TestEachExposedGuestAndEachGatewayIsNamed(t *testing.T) {
 	hosts := mergeHypervisors(slices.Concat(HypervisorsOf(all[:15]), HypervisorsOf(all[10:]))) // of two nodes
 
 	notes := ExposureNotes(hosts)
-	if len(notes) != 2 || strings.Count(notes[0].Message, "vm") != 20 || notes[0].Command != "tidemark guest reload --all" {
+	if len(notes) != 2 || strings.Count(notes[0].Message.String(), "vm") != 20 || notes[0].Command.String() != "tidemark guest reload --all" {
 		t.Fatalf("the notes are %+v", notes)
 	}
-	if n := notes[1]; n.Command != "tidemark guest reload 'my web'" || !strings.Contains(n.Message, "or its site") || !strings.Contains(n.Advice, "host west") {
+	if n := notes[1]; n.Command.String() != "tidemark guest reload 'my web'" || !strings.Contains(n.Message.String(), "or its site") || !strings.Contains(n.Advice.String(), "host west") {
 		t.Errorf("the note of west is %+v", n)
 	}
 	want := []string{"gateway at east: in its own process, because of vm00", "gateway at north, west: in the site's process, as it is set up"}

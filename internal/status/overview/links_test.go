@@ -27,7 +27,7 @@ func TestLinkWarnings(t *testing.T) {
 	} {
 		var got []string
 		for _, w := range linkWarnings(c.links) {
-			if strings.Contains(w.Message, "is down") {
+			if strings.Contains(w.Message.String(), "is down") {
 				w.What += "?"
 			}
 			got = append(got, w.What)

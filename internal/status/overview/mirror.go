@@ -2,10 +2,10 @@ package overview
 
 import (
 	"cmp"
-	"strings"
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -20,11 +20,11 @@ type Mirror struct {
 	Primary   string      `json:"primary"`
 	// State is syncing, replaying, stopped, error, split_brain, resync or stalled. The primary's own copy has no source,
 	// and is stopped, or replaced.
-	State       string `json:"state"`
-	Description string `json:"description,omitempty"`
+	State       string     `json:"state"`
+	Description prose.Text `json:"description,omitempty"`
 	// Place is the copy's place in the queue for syncs, starting at 1, or zero if it is not queued.
-	Place int    `json:"place_in_line,omitempty"`
-	Error string `json:"error,omitempty"`
+	Place int        `json:"place_in_line,omitempty"`
+	Error prose.Text `json:"error,omitempty"`
 	// FullDisk is as in [api.Status].
 	FullDisk string `json:"full_disk,omitempty"`
 	// Tag is the current tag, and Owner the site that claimed it.
@@ -118,18 +118,18 @@ func Unreported(d api.Directory, why error, noResponder bool) Mirror {
 		state = Errored
 	}
 	return Mirror{
-		Directory: d.Name, Role: d.Role, State: state, Error: oneLine(why.Error()), Node: d.Node, Nodes: withMembers([]Copy{}, d.Cluster),
+		Directory: d.Name, Role: d.Role, State: state, Error: oneLine(prose.Of(why)), Node: d.Node, Nodes: withMembers([]Copy{}, d.Cluster),
 		Following: d.Following, Cluster: d.Cluster, diagnosis: d.Diagnosis,
 	}
 }
 
-func untilResumed(directory string) string {
+func untilResumed(directory string) prose.Text {
 	return "it stands still until `" + hints.Command("mirror", "resume", directory) + "`"
 }
 
 // SettingsText describes the operator's non-numeric settings for a directory's copy here, or returns "".
-func SettingsText(d api.Directory) string {
-	var all []string
+func SettingsText(d api.Directory) prose.Text {
+	var all []prose.Text
 	if d.Paused && d.Role == events.Slave {
 		all = append(all, "paused: "+untilResumed(d.Name))
 	}
@@ -137,12 +137,12 @@ func SettingsText(d api.Directory) string {
 		all = append(all, "resyncs by itself")
 	}
 	if d.Retain > 0 {
-		all = append(all, "retains "+quantity.Seconds(d.Retain))
+		all = append(all, prose.Sprintf("retains %s", quantity.Seconds(d.Retain)))
 	}
 	if d.WhenAway != "" {
-		all = append(all, synchronySetting(d))
+		all = append(all, prose.Plain(synchronySetting(d)))
 	}
-	return strings.Join(all, "; ")
+	return prose.Join(all, "; ")
 }
 
 // isPaused reports whether the copy is stopped because an operator paused it.
@@ -206,7 +206,7 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 	// The primary's own copy follows no source, so its state in a mirror is stopped unless something is wrong.
 	if s.Role == events.Master {
 		m.primaryState = s.State
-		m.Description = "local copy is primary: " + s.State
+		m.Description = prose.Sprintf("local copy is primary: %s", s.State)
 		m.State = Stopped
 		m.Position = s.Position.Position
 		if s.State == Errored || s.State == Replaced {
@@ -214,7 +214,7 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 		}
 		if s.Split != nil {
 			m.State = SplitBrain
-			m.Error = splitError(s.Split)
+			m.Error = prose.Plain(splitError(s.Split))
 		}
 	}
 

@@ -6,6 +6,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 )
@@ -130,7 +131,7 @@ func (g Splits) NamesakeChoices(scopes func(directories []string) []string) (all
 			shown = 1
 		}
 		purpose = "for " + Some(o.Splits.Directories(), shown) + ", " + purpose
-		all = append(all, hints.Remedy{Purpose: purpose, Steps: append(steps, resync), GivesUp: o.GivesUp()})
+		all = append(all, hints.Remedy{Purpose: prose.Plain(purpose), Steps: append(steps, resync), GivesUp: o.GivesUp()})
 	}
 	return all
 }

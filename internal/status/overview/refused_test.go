@@ -29,9 +29,9 @@ func TestEvictionsAndConflictImagesAreWarnings(t *testing.T) {
 		{api.Status{Conflicts: []api.ConflictImage{{Image: image, HasSnapshots: true}}}, condition.ConflictImage, "d.kept-3.4"},
 	} {
 		row := primaryRow(c.status)
-		if w := row.Warnings(); len(w) != 1 || w[0].Condition != c.want || w[0].Directory != "vms/a" || !strings.HasSuffix(w[0].Do, c.do) || row.Healthy() {
+		if w := row.Warnings(); len(w) != 1 || w[0].Condition != c.want || w[0].Directory != "vms/a" || !strings.HasSuffix(w[0].Do.String(), c.do) || row.Healthy() {
 			t.Errorf("%+v, want %s and %q", w, c.want, c.do)
-		} else if strings.Contains(w[0].Do, remove) != strings.Contains(c.do, remove) {
+		} else if strings.Contains(w[0].Do.String(), remove) != strings.Contains(c.do, remove) {
 			t.Errorf("it advises a removal that would be refused: %s", w[0].Do)
 		}
 	}

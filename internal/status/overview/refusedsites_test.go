@@ -15,7 +15,7 @@ func TestClientsThatASiteRefusesShareAWarning(t *testing.T) {
 	var texts []string
 	for _, w := range row.Warnings() {
 		if w.Condition == condition.ClientRefused {
-			texts = append(texts, w.Message)
+			texts = append(texts, w.Message.String())
 		}
 	}
 	if len(texts) != 2 || !strings.Contains(texts[0], "north:4222, because they refuse its certificate") || strings.Contains(texts[0], "h2") ||
@@ -29,7 +29,7 @@ func TestSiteThatClientsCannotReachIsReportedUnlessItsReplicaIs(t *testing.T) {
 		var row Row
 		row.Replicas = []api.Replica{{Site: "west", State: state}}
 		row.RefusedClients = []api.KnownClient{{ID: 1, RefusedSites: []api.RefusedSite{{URL: "tls://west:4222", Unreachable: true}}}}
-		if got := row.refusedSiteWarnings(); len(got) != want || want > 0 && !strings.Contains(got[0].Message, "they cannot reach it") {
+		if got := row.refusedSiteWarnings(); len(got) != want || want > 0 && !strings.Contains(got[0].Message.String(), "they cannot reach it") {
 			t.Errorf("with a replica that is %s: %+v", state, got)
 		}
 	}

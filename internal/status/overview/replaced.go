@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
@@ -117,7 +118,7 @@ func (g *grouping) silentSuccessorRemedy(r *api.Replacement, replaced []string) 
 		return d.Role == events.Master && (g.rows[d.Name] == nil || g.rows[d.Name].Replaced == nil)
 	})
 	giveUp := inTurn(ifSuccessorLost(r), lists.Map(scopes, overrule))
-	return inTurn(giveUp.Lead()+" `"+giveUp.Command()+"`; otherwise "+awaitSuccessor(r), g.showPeer(r.By))
+	return inTurn(prose.Sprintf("%s `%s`; otherwise %s", giveUp.Lead(), giveUp.Command(), awaitSuccessor(r)), g.showPeer(r.By))
 }
 
 // hasReplaced reports whether this primary has replaced a site, whose copy is therefore no replica.

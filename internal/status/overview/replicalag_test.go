@@ -15,7 +15,7 @@ func TestSiteIsNotItsOwnSuccessor(t *testing.T) {
 		s := Survey{Rows: []Row{row}}
 		s.Map.Site.Name = site
 		w, found := lists.Find(s.Warnings(), func(w Warning) bool { return w.Condition == condition.ReplicaStalled })
-		if !found || strings.Contains(w.Message, "west") != names {
+		if !found || strings.Contains(w.Message.String(), "west") != names {
 			t.Errorf("at %s: %+v", site, w)
 		}
 	}

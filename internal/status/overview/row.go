@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -59,7 +60,7 @@ func RowOf(d api.Directory, status *api.Status) Row {
 	if status == nil {
 		why := errNoHost
 		if d.Error != "" {
-			why = errors.New(d.Error)
+			why = prose.Errorf("%s", d.Error)
 		}
 		return Row{Mirror: Unreported(d, why, true), ID: d.ID, Mapping: d.State, mappedTo: cmp.Or(d.Node, d.MappedTo)}
 	}
@@ -186,7 +187,7 @@ func (row Row) jobWarnings() []Warning {
 		if j.Type == events.JobRestore { // the directory takes no writes meanwhile
 			c = condition.DirectoryNotServed
 		}
-		message := fmt.Sprintf("job %s is paused by an error: %s", j.Type, j.Error)
+		message := prose.Sprintf("job %s is paused by an error: %s", j.Type, j.Error)
 		do := hints.Do("remove the cause, then resume it", hints.Here("job", "resume", j.Name)).
 			Or("give it up", hints.Here("job", "cancel", j.Name))
 		found = append(found, Warn(c, Named(j.Name), message, do).In(row.Directory, row.ID))
@@ -221,7 +222,7 @@ func (row Row) stateWarning() (Warning, bool) {
 	case row.Outage != nil: // SharedWarnings reports it once for all directories
 	case string(row.State) == string(events.OutcomeNoQuorum) && row.lacksMasters(): // clusterWarnings reports it
 	case row.State == SplitBrain:
-		return row.warning(condition.SplitBrain, row.splitHint(), "split_brain: %s", strings.TrimPrefix(row.Error, "split brain ")), true
+		return row.warning(condition.SplitBrain, row.splitHint(), "split_brain: %s", row.Error.TrimPrefix("split brain ")), true
 	case row.FullDisk != "" && (row.Role == events.Slave || row.State == Errored):
 		return row.warning(condition.DiskFull, hints.Do(freeSpaceReplicaHint), "%s", row.FullDisk), true
 	case row.FullDisk != "":
@@ -262,7 +263,7 @@ func (row Row) stateWarning() (Warning, bool) {
 	case row.primaryState != "" && !row.isOpen():
 		return row.warning(condition.DirectoryMoving, row.movingHint(), "it takes no requests yet: %s", row.primaryState), true
 	case row.State == syncing || row.Place > 0:
-		progress := cmp.Or(row.Description, ProgressText(row.Progress))
+		progress := cmp.Or(row.Description, prose.Plain(ProgressText(row.Progress)))
 		return row.warning(condition.CopySyncing, hints.Do(goesOn), "its first sync has not ended: %s", progress), true
 	}
 	return Warning{}, false
@@ -289,7 +290,7 @@ func (row Row) movingHint() hints.Advice {
 // argument. A remedy that resets or resyncs a primary gives up writes that may exist in no other copy, and only the
 // error's text says when that is right. In that case, a command that shows the error is put first.
 func (row Row) errorHintOr(otherwise hints.Advice) hints.Advice {
-	do := row.diagnosis.OrRead(row.Error).Remedies
+	do := row.diagnosis.Or(row.Error).Remedies
 	switch {
 	case len(do) == 0:
 		return otherwise
@@ -301,7 +302,7 @@ func (row Row) errorHintOr(otherwise hints.Advice) hints.Advice {
 
 // show returns a remedy that runs `mirror status` for the directory. effect becomes the comment after the command.
 func (row Row) show(effect string) hints.Remedy {
-	return hints.Remedy{Steps: hints.Line{hints.Here("mirror", "status", row.Directory)}, Effect: effect}
+	return hints.Remedy{Steps: hints.Line{hints.Here("mirror", "status", row.Directory)}, Effect: prose.Plain(effect)}
 }
 
 // stateReason returns a key for the cause of the directory's unhealthy state. The key is never shown. Directories with
@@ -315,7 +316,7 @@ func (row Row) stateReason() string {
 	case row.Successor != nil:
 		return fmt.Sprintln(row.Successor.Site, row.Successor.Replaced, row.Successor.Recreated)
 	}
-	return fmt.Sprintln(row.State, row.diagnosis.OrRead(row.Error).Kind)
+	return fmt.Sprintln(row.State, row.diagnosis.Or(row.Error).Kind)
 }
 
 // retryHint describes how an error is retried, and what to check if it persists.
@@ -401,7 +402,7 @@ const openFiles = "open files"
 
 // fileLimitWarning reports that a process has too many open files. example is the error of one directory, which names
 // the limit. [Merge] keeps only one such warning.
-func fileLimitWarning(example string) Warning {
+func fileLimitWarning(example prose.Text) Warning {
 	return Warn(condition.LimitReached, Named(openFiles), "not every directory can be opened: "+example,
 		hints.Do("raise LimitNOFILE of the unit, or ulimit -n where the process is started, and start it again"))
 }

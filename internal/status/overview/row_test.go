@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -19,7 +20,7 @@ import (
 func TestAttention(t *testing.T) {
 	line := func(state, failure string) Row {
 		return Row{
-			Directory: "vms/a", Primary: "west", State: state, Error: failure, Mapping: Mapped,
+			Directory: "vms/a", Primary: "west", State: state, Error: prose.Plain(failure), Mapping: Mapped,
 		}
 	}
 	with := func(l Row, change func(*Row)) Row {
@@ -139,7 +140,7 @@ func TestAttention(t *testing.T) {
 				t.Fatalf("warnings %+v, want %+v", got, c.want)
 			}
 			for i, w := range got {
-				if (want{w.Rank, w.Message, w.Do}) != c.want[i] || w.What != "vms/a" {
+				if (want{w.Rank, w.Message.String(), w.Do.String()}) != c.want[i] || w.What != "vms/a" {
 					t.Errorf("worry %+v, want %+v", w, c.want[i])
 				}
 			}
@@ -187,7 +188,7 @@ func TestDamageNeedsAttention(t *testing.T) {
 		}
 		switch {
 		case c.message == "" && len(warnings) == 0:
-		case len(warnings) != 1 || warnings[0].Rank != rank || !strings.Contains(warnings[0].Message, c.message) || !strings.Contains(warnings[0].Do, c.help):
+		case len(warnings) != 1 || warnings[0].Rank != rank || !strings.Contains(warnings[0].Message.String(), c.message) || !strings.Contains(warnings[0].Do.String(), c.help):
 			t.Errorf("%s: %+v", c.role, warnings)
 		}
 	}
@@ -199,16 +200,16 @@ func TestTooManyFilesAreToldOnce(t *testing.T) {
 	for _, name := range []string{"vms/a", "vms/b"} {
 		why := vfs.ExplainFileLimit(fmt.Errorf("open %s/meta.db: %w", name, syscall.EMFILE))
 		why = hints.Errorf("%w; `%s` helps", why, hints.Here("x", name))
-		found = append(found, RowOf(api.Directory{Name: name, State: Stalled, Error: why.Error(), Diagnosis: hints.Diagnose(why)}, nil).Warnings()...)
+		found = append(found, RowOf(api.Directory{Name: name, State: Stalled, Error: prose.Of(why), Diagnosis: hints.Diagnose(why)}, nil).Warnings()...)
 	}
 	other := Recorded(condition.ReplicaLagging, "vms/c", "", "")
 	got := Merge(append([]Warning{other}, found...))
-	if len(got) != 2 || got[0].Rank != condition.Grave || !strings.Contains(got[0].Message, "this process may have") || !strings.Contains(got[0].Do, "LimitNOFILE") || !reflect.DeepEqual(got[1], other) {
+	if len(got) != 2 || got[0].Rank != condition.Grave || !strings.Contains(got[0].Message.String(), "this process may have") || !strings.Contains(got[0].Do.String(), "LimitNOFILE") || !reflect.DeepEqual(got[1], other) {
 		t.Errorf("%+v", got)
 	}
 
 	named := fmt.Errorf("image %q: %w", syscall.EMFILE.Error(), syscall.EIO)
-	got = RowOf(api.Directory{Name: "vms/d", State: Stalled, Error: named.Error(), Diagnosis: hints.Diagnose(named)}, nil).Warnings()
+	got = RowOf(api.Directory{Name: "vms/d", State: Stalled, Error: prose.Of(named), Diagnosis: hints.Diagnose(named)}, nil).Warnings()
 	if len(got) != 1 || got[0].Condition != condition.DirectoryStalled {
 		t.Errorf("an error that only has the words: %+v", got)
 	}

@@ -2,12 +2,11 @@ package overview
 
 import (
 	"cmp"
-	"fmt"
 	"math"
 	"slices"
-	"strings"
 	"syscall"
 
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -32,11 +31,11 @@ func agoText(seconds float64, unknown bool) string {
 
 // scheduleWarnings reports the schedules that cannot take a snapshot, all in one warning.
 func (row Row) scheduleWarnings() []Warning {
-	var overdue []string
+	var overdue []prose.Text
 	var first *hints.Diagnosis
 	for _, s := range row.Schedules {
 		if s.Overdue {
-			overdue = append(overdue, fmt.Sprintf("the snapshot of schedule %s is overdue (last good one: %s): %s",
+			overdue = append(overdue, prose.Sprintf("the snapshot of schedule %s is overdue (last good one: %s): %s",
 				s.Name, SnapshotAgeText(s), s.Error))
 			first = cmp.Or(first, s.Diagnosis)
 		}
@@ -54,18 +53,18 @@ func BackupAgeText(b api.LastBackup) string {
 
 // backupWarnings reports the schedules whose backups fail, all in one warning.
 func (row Row) backupWarnings() []Warning {
-	var failing []string
+	var failing []prose.Text
 	var first *hints.Diagnosis
 	for _, b := range row.Backups {
 		first = cmp.Or(first, b.Diagnosis)
 		switch {
 		case b.Overdue && b.ID == "": // the text says "known", because an unreadable repository may hold good backups
-			failing = append(failing, fmt.Sprintf("the backup of schedule %s is overdue (no good one is known): %s", b.Schedule, b.Error))
+			failing = append(failing, prose.Sprintf("the backup of schedule %s is overdue (no good one is known): %s", b.Schedule, b.Error))
 		case b.Overdue:
-			failing = append(failing, fmt.Sprintf("the backup of schedule %s is overdue (last good one: %s): %s",
+			failing = append(failing, prose.Sprintf("the backup of schedule %s is overdue (last good one: %s): %s",
 				b.Schedule, BackupAgeText(b), b.Error))
 		case b.Error != "":
-			failing = append(failing, fmt.Sprintf("schedule %s cannot %s", b.Schedule, b.Error))
+			failing = append(failing, prose.Sprintf("schedule %s cannot %s", b.Schedule, b.Error))
 		}
 	}
 	return slices.Concat(row.warnOfSchedules(condition.BackupOverdue, failing, first), row.continuousWarnings(), row.omissionWarnings())
@@ -82,15 +81,15 @@ func MomentAgeText(c api.ContinuousBackup) string {
 
 // continuousWarnings reports the continuous backups that lag or fail, all in one warning.
 func (row Row) continuousWarnings() []Warning {
-	var failing []string
+	var failing []prose.Text
 	for _, b := range row.Backups {
 		switch c := b.Continuous; {
 		case c == nil:
 		case c.Late:
-			failing = append(failing, fmt.Sprintf("the continuous backup of schedule %s lags (newest known moment: %s): %s",
+			failing = append(failing, prose.Sprintf("the continuous backup of schedule %s lags (newest known moment: %s): %s",
 				b.Schedule, MomentAgeText(*c), c.Error))
 		case c.Error != "":
-			failing = append(failing, fmt.Sprintf("the continuous backup of schedule %s cannot %s", b.Schedule, c.Error))
+			failing = append(failing, prose.Sprintf("the continuous backup of schedule %s cannot %s", b.Schedule, c.Error))
 		}
 	}
 	if len(failing) == 0 {
@@ -99,7 +98,7 @@ func (row Row) continuousWarnings() []Warning {
 	// The error may suggest `backup init`, but the advice does not repeat that. If the repository's volume is only
 	// unmounted, that command would create an empty repository in place of the real one.
 	do := hints.Do("remove the cause; it catches up by itself; see the schedules", hints.Here("schedule", "list", row.Directory))
-	return []Warning{row.warning(condition.BackupLagging, do, "%s", strings.Join(failing, "; "))}
+	return []Warning{row.warning(condition.BackupLagging, do, "%s", prose.Join(failing, "; "))}
 }
 
 // omittedNamed bounds how many omitted images a warning names.
@@ -128,7 +127,7 @@ func (row Row) omissionWarnings() (found []Warning) {
 // warnOfSchedules joins messages about a directory's failing schedules into one warning of condition c. It returns nil
 // if there are no messages. first is the diagnosis of the first schedule that has one, and supplies the remedies. If it
 // is nil, the remedies are the commands that messages[0] quotes.
-func (row Row) warnOfSchedules(c condition.Name, messages []string, first *hints.Diagnosis) []Warning {
+func (row Row) warnOfSchedules(c condition.Name, messages []prose.Text, first *hints.Diagnosis) []Warning {
 	if len(messages) == 0 {
 		return nil
 	}
@@ -136,7 +135,7 @@ func (row Row) warnOfSchedules(c condition.Name, messages []string, first *hints
 		return []Warning{fileLimitWarning(messages[0])}
 	}
 	show := hints.Here("schedule", "list", row.Directory)
-	diagnosis := first.OrRead(messages[0])
+	diagnosis := first.Or(messages[0])
 	do := diagnosis.Remedies
 	switch {
 	case len(do) == 0:
@@ -147,5 +146,5 @@ func (row Row) warnOfSchedules(c condition.Name, messages []string, first *hints
 		do = hints.Do("mount the repository or correct its url; it is tried again by itself", show).
 			Or("if it never existed or is gone for good", do[0].Steps...)
 	}
-	return []Warning{row.warning(c, do, "%s", strings.Join(messages, "; ")).because(diagnosis.Kind)}
+	return []Warning{row.warning(c, do, "%s", prose.Join(messages, "; ")).because(diagnosis.Kind)}
 }

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -177,7 +178,7 @@ func silenceWarning(site string, rows []Row, m Map, contacts api.Contacts, now t
 	w := Warn(c, Subject{OfSite, site}, silenceText(outage, now), hints.Do("check the site and the link to it"))
 	seeWhy := hints.Do("see why at that site", m.placeOf(site, rows[0].Pool()).Step("status"))
 	if len(stalled) == 0 && hasAnswered(contacts, site, since, now) {
-		w.Message = "answers, but its replica does not follow " + directoryNames(unreplicated)
+		w.Message = prose.Sprintf("answers, but its replica does not follow %s", directoryNames(unreplicated))
 		return w.advising(seeWhy).because(api.HindranceUnexplained)
 	}
 
@@ -188,13 +189,13 @@ func silenceWarning(site string, rows []Row, m Map, contacts api.Contacts, now t
 		w = w.advising(hints.Do("look at site "+outage.Relay, m.placeOf(outage.Relay, stalled[0].Pool()).Step("status")))
 	}
 	if len(unreplicated) > 0 {
-		w.Message += "; its replica does not follow " + directoryNames(unreplicated)
+		w.Message += prose.Sprintf("; its replica does not follow %s", directoryNames(unreplicated))
 	}
 	if len(stalled) == 0 { // the site may run, and only its replicas be silent
 		return w.advising(append(seeWhy, w.Remedies...))
 	}
 
-	w.Message += "; stalled here: " + directoryNames(stalled)
+	w.Message += prose.Sprintf("; stalled here: %s", directoryNames(stalled))
 	if commands := takeOverCommands(site, rows, m.Pools); len(commands) > 0 {
 		w = w.advising(append(w.Remedies, inTurn("fail over if it is gone for good", commands)))
 	}
@@ -282,11 +283,11 @@ func takeOverCommands(site string, rows []Row, pools []api.Pool) (commands hints
 
 // inTurn returns a remedy that runs the steps one after another. If the steps are too many for one line, it keeps the
 // first few, and the remedy's Effect says how many it has left out.
-func inTurn(purpose string, steps hints.Line) hints.Remedy {
+func inTurn[T prose.String](purpose T, steps hints.Line) hints.Remedy {
 	if more := len(steps) - namesShown; more > 0 {
-		return hints.Remedy{Purpose: purpose, Steps: steps[:namesShown], Effect: fmt.Sprintf("and %d more", more)}
+		return hints.Remedy{Purpose: prose.Of(purpose), Steps: steps[:namesShown], Effect: prose.Sprintf("and %d more", more)}
 	}
-	return hints.Remedy{Purpose: purpose, Steps: steps}
+	return hints.Remedy{Purpose: prose.Of(purpose), Steps: steps}
 }
 
 // placeOf returns how commands address a site that shares a pool: its name, its URL, and the pool's name there. An
@@ -408,15 +409,15 @@ func (m Mirror) ReplicaRemark() string {
 }
 
 // OutageText describes which site is silent, since when, and why.
-func OutageText(o api.Outage, now time.Time) string {
-	return siteName(o.Site) + " " + silenceText(o, now)
+func OutageText(o api.Outage, now time.Time) prose.Text {
+	return prose.Sprintf("%s %s", siteName(o.Site), silenceText(o, now))
 }
 
-func silenceText(o api.Outage, now time.Time) string {
+func silenceText(o api.Outage, now time.Time) prose.Text {
 	since := o.Since.Time()
-	text := fmt.Sprintf("has not been heard for %s, since %s", max(0, now.Sub(since)).Round(time.Second), since.Format(time.RFC3339))
+	text := prose.Sprintf("has not been heard for %s, since %s", max(0, now.Sub(since)).Round(time.Second), since.Format(time.RFC3339))
 	if o.Relay != "" {
-		text += " (through site " + o.Relay + ")"
+		text += prose.Sprintf(" (through site %s)", o.Relay)
 	}
 	if o.Cause != "" {
 		text += " (" + o.Cause + ")"

@@ -78,7 +78,7 @@ func TestPrimaryIsWellOnlyIfItsReplicasFollow(t *testing.T) {
 		api.ReplicaLagging: false, api.ReplicaSyncing: false, api.ReplicaSilent: true, api.ReplicaDisconnected: true,
 	} {
 		got := SharedWarnings([]Row{primaryWith("vms/a", following, api.Replica{Site: "west", State: state})}, Map{}, api.Contacts{}, time.Now())
-		if len(got) != 1 || got[0].What != "site west" || got[0].Rank.Critical() != critical || !strings.Contains(got[0].Message, "vms/a") {
+		if len(got) != 1 || got[0].What != "site west" || got[0].Rank.Critical() != critical || !strings.Contains(got[0].Message.String(), "vms/a") {
 			t.Errorf("%s: %+v", state, got)
 		}
 	}
@@ -96,7 +96,7 @@ func TestSharedHintsAreWholeCommands(t *testing.T) {
 		"tidemark mirror promote vms/":                                        SharedWarnings([]Row{demoted}, peered, api.Contacts{}, time.Now()),
 		"tidemark --nats-url nats://w:4222 mirror resync --keep-refused dr/a": SharedWarnings([]Row{primaryWith("vms/a", api.Replica{Site: "west", State: api.ReplicaDisconnected})}, peered, api.Contacts{}, time.Now()),
 	} {
-		if len(got) != 1 || !strings.Contains(got[0].Do, want) {
+		if len(got) != 1 || !strings.Contains(got[0].Do.String(), want) {
 			t.Errorf("%+v, want %q", got, want)
 		}
 	}
@@ -106,7 +106,7 @@ func TestSharedHintsAreWholeCommands(t *testing.T) {
 func TestSilentReplicaIsLookedUpAtItsSite(t *testing.T) {
 	rows := []Row{primaryWith("vms/a", api.Replica{Site: "west", State: api.ReplicaSilent})}
 	got := SharedWarnings(rows, Map{}, api.Contacts{}, time.Now())
-	if want := "see why at that site: " + (hints.Place{Site: "west"}).Command("status") + hints.Or; len(got) != 1 || !strings.HasPrefix(got[0].Do, want) {
+	if want := "see why at that site: " + (hints.Place{Site: "west"}).Command("status").String() + hints.Or; len(got) != 1 || !strings.HasPrefix(got[0].Do.String(), want) {
 		t.Errorf("%+v", got)
 	}
 }
@@ -126,7 +126,7 @@ func TestSiteThatAnswersIsNotCalledUnheard(t *testing.T) {
 	} {
 		rows := []Row{primaryWith("vms/a", api.Replica{Site: "west", State: api.ReplicaSilent, Lag: api.Lag{SilentFor: c.silentFor}})}
 		got := SharedWarnings(rows, Map{}, api.Contacts{Peers: []api.Contact{{Site: "west", Reach: c.reach}}}, time.Now())
-		if len(got) != 1 || !strings.HasPrefix(got[0].Message, c.want) || !got[0].Rank.Critical() {
+		if len(got) != 1 || !strings.HasPrefix(got[0].Message.String(), c.want) || !got[0].Rank.Critical() {
 			t.Errorf("%+v: %+v", c, got)
 		}
 	}

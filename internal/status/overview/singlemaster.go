@@ -1,9 +1,9 @@
 package overview
 
 import (
-	"fmt"
 	"strconv"
 
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 )
@@ -22,15 +22,15 @@ func SingleMasters(directories []api.Directory) (names []string) {
 
 // SingleMasterText explains the risk of having a single master for the named directories, and gives the remedy. The
 // parameter most is the maximum number of names in the text.
-func SingleMasterText(names []string, most int) string {
-	remedy := func(directory string) string {
+func SingleMasterText(names []string, most int) prose.Text {
+	remedy := func(directory string) prose.Text {
 		return hints.Command("cluster", "set", directory, "--masters", strconv.Itoa(api.SafeMasters))
 	}
 	if len(names) == 1 {
-		return fmt.Sprintf("%s has one master, and would not survive the loss of its node. With three nodes, give it three: %s",
+		return prose.Sprintf("%s has one master, and would not survive the loss of its node. With three nodes, give it three: %s",
 			names[0], remedy(names[0]))
 	}
-	return fmt.Sprintf(
+	return prose.Sprintf(
 		"%d directories have one master, and would not survive the loss of their node: %s. With three nodes, give each of them three: %s",
 		len(names), Some(names, most), remedy("POOL/DIR"))
 }

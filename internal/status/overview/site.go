@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -105,7 +106,7 @@ func (m Map) DeadLetters() []Warning {
 			notes = "note"
 		}
 		found = append(found, Warn(condition.DeadLetters,
-			Named("webhook "+h.Host), fmt.Sprintf("%d %s could not be delivered: tidemark webhook dead list", h.Dead, notes), do))
+			Named("webhook "+h.Host), prose.Sprintf("%d %s could not be delivered: %s", h.Dead, notes, hints.Command("webhook", "dead", "list")), do))
 	}
 	return found
 }
@@ -131,7 +132,7 @@ func PeerWarnings(c api.Contacts, now time.Time) []Warning {
 	for _, p := range c.Peers {
 		warn := func(do, format string, args ...any) {
 			found = append(found, Warn(condition.PeerUnreachable,
-				Subject{OfSite, p.Site}, fmt.Sprintf(format, args...), hints.Do(do)))
+				Subject{OfSite, p.Site}, prose.Sprintf(format, args...), hints.Do(do)))
 		}
 		const way = "the network between the sites, and the address that %s gives with serve --advertise"
 		switch {

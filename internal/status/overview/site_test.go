@@ -73,7 +73,7 @@ func TestPeerWarnings(t *testing.T) {
 		t.Fatalf("%+v", got)
 	}
 	for i, w := range want {
-		if got[i].What != w.what || !strings.Contains(got[i].Message, w.says) || !strings.Contains(got[i].Do, w.do) {
+		if got[i].What != w.what || !strings.Contains(got[i].Message.String(), w.says) || !strings.Contains(got[i].Do.String(), w.do) {
 			t.Errorf("%+v, want %+v", got[i], w)
 		}
 	}
@@ -86,8 +86,8 @@ func TestOnlyStuckSoftWritesAreAWorry(t *testing.T) {
 		{Node: "n3", Name: "vms/db", Writes: 2, Bytes: 1 << 20, Error: "no owner"},
 		{Node: "n4", Folder: "/data/soft/d", Unknown: true, Error: "damaged"},
 	}}.Warnings()
-	if len(found) != 2 || found[0].What != "vms/db" || !strings.Contains(found[0].Message, "n3 cannot deliver what only it has (1MiB, writes: 2): no owner") ||
-		found[1].What != "n4" || !strings.Contains(found[1].Message, "cannot be opened: damaged") || !strings.Contains(found[1].Do, "/data/soft/d") {
+	if len(found) != 2 || found[0].What != "vms/db" || !strings.Contains(found[0].Message.String(), "n3 cannot deliver what only it has (1MiB, writes: 2): no owner") ||
+		found[1].What != "n4" || !strings.Contains(found[1].Message.String(), "cannot be opened: damaged") || !strings.Contains(found[1].Do.String(), "/data/soft/d") {
 		t.Errorf("%+v", found)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"unicode"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -114,7 +115,7 @@ func FailbackHint(directory string, s *api.Split) hints.Advice {
 	}
 	return hints.Advice{{
 		Steps:  hints.Line{hints.Here("failback", hints.Directory(directory))},
-		Effect: "does the same as the first choice, and then makes " + s.Ours.Site + " the primary",
+		Effect: prose.Sprintf("does the same as the first choice, and then makes %s the primary", s.Ours.Site),
 	}}
 }
 

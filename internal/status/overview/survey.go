@@ -7,6 +7,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
@@ -126,13 +127,13 @@ type Assessment struct {
 // that the site cannot be assessed, and no earlier warning can be taken as resolved.
 func Assess(at time.Time, s Survey, err error) Assessment {
 	if err != nil {
-		warning := Unassessed("the site cannot be assessed: " + err.Error())
+		warning := Unassessed(prose.Sprintf("the site cannot be assessed: %s", err))
 		return Assessment{At: at, Warnings: []Warning{warning}, Covers: func(Warning) bool { return false }}
 	}
 	return Assessment{At: at, Survey: s, Warnings: s.Warnings(), Covers: s.Covers}
 }
 
 // Unassessed returns the warning for a site that cannot be assessed, because its policy service does not answer.
-func Unassessed(message string) Warning {
+func Unassessed(message prose.Text) Warning {
 	return Warn(condition.MonitoringBlind, Named("policy"), message, hints.Do("start the policy service of a node"))
 }

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -76,7 +78,7 @@ func splitError(s *api.Split) string {
 		s.Peer, DivergedAt(s), Entries(s.Ours.Entries), s.Theirs.Entries)
 }
 
-func oneLine(s string) string { return strings.Join(strings.Fields(s), " ") }
+func oneLine[T prose.String](s T) T { return T(strings.Join(strings.Fields(string(s)), " ")) }
 
 // RoleName returns a role's display name. JSON and metric labels have the role's own value.
 func RoleName(r events.Role) string {
@@ -100,9 +102,10 @@ func MappingName(state string) string {
 
 // Some joins names with commas. If there are more names than the limit most, it ends with the number of the rest, as in
 // "a, b and 3 more".
-func Some(names []string, most int) string {
-	if len(names) <= most {
-		return strings.Join(names, ", ")
+func Some[T prose.String](names []T, most int) T {
+	shown := lists.Map(names[:min(most, len(names))], func(name T) string { return string(name) })
+	if more := len(names) - most; more > 0 {
+		return T(fmt.Sprintf("%s and %d more", strings.Join(shown, ", "), more))
 	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	return T(strings.Join(shown, ", "))
 }

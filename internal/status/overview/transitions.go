@@ -7,6 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
@@ -101,7 +102,7 @@ func (s Survey) TransitionNotes() (notes []Cause) {
 	for _, t := range []api.Transition{api.BeingAdded, api.BeingRemoved} {
 		rows := slices.DeleteFunc(slices.Clone(s.Rows), func(row Row) bool { return row.Transition != t || !row.Healthy() })
 		if len(rows) > 0 {
-			note := Cause{Condition: condition.Name(t), Rank: condition.Noted, What: directoryNames(rows), Message: TransitionText(t)}
+			note := Cause{Condition: condition.Name(t), Rank: condition.Noted, What: directoryNames(rows), Message: prose.Plain(TransitionText(t))}
 			notes = append(notes, note.With(hints.Remedy{Steps: showAll()}))
 		}
 	}

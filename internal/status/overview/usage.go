@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 )
 
@@ -30,7 +31,7 @@ type NodeUsage struct {
 	// moved away, and copies of directories that the site does not have. Space counts them too.
 	Leftovers map[string]uint64 `json:"leftovers,omitempty"`
 	// Error is why the node's figures are missing or incomplete, here and in the sums.
-	Error string `json:"error,omitempty"`
+	Error prose.Text `json:"error,omitempty"`
 }
 
 func (n *NodeUsage) addLeftover(path string, bytes uint64) {
@@ -89,16 +90,16 @@ type usageReply struct {
 }
 
 // problem returns why the reply has no usage, or "".
-func (r usageReply) problem() string {
+func (r usageReply) problem() prose.Text {
 	switch {
 	case r.err == nil && r.report.Usage != nil:
 		return ""
 	case r.err == nil:
-		return "its " + r.Service + " service reports no usage"
+		return prose.Sprintf("its %s service reports no usage", r.Service)
 	case fault.CodeOf(r.err) == fault.Timeout:
-		return "its " + r.Service + " service does not answer"
+		return prose.Sprintf("its %s service does not answer", r.Service)
 	}
-	return "its " + r.Service + " service: " + oneLine(r.err.Error())
+	return prose.Sprintf("its %s service: %s", r.Service, oneLine(prose.Of(r.err)))
 }
 
 // usageSum builds a [Usage].
@@ -318,7 +319,7 @@ func (s usageSum) addSilent(m Map) {
 	for _, i := range m.Site.Silent {
 		if hostsDirectories(i) {
 			node := s.node(i.Node)
-			node.Error = cmp.Or(node.Error, "its "+i.Service+" service fell silent")
+			node.Error = cmp.Or(node.Error, prose.Sprintf("its %s service fell silent", i.Service))
 		}
 	}
 	for _, d := range m.Directories {

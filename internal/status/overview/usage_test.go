@@ -113,7 +113,7 @@ func TestWarningOfADiskThatFills(t *testing.T) {
 			r.addDisk(api.Report{Node: "n", Disk: &d})
 		}
 		found := r.Warnings()
-		if c.want == "" && len(found) > 0 || c.want != "" && (len(found) != 1 || found[0].Condition != condition.DiskFilling || !strings.HasPrefix(found[0].Message, c.want)) {
+		if c.want == "" && len(found) > 0 || c.want != "" && (len(found) != 1 || found[0].Condition != condition.DiskFilling || !strings.HasPrefix(found[0].Message.String(), c.want)) {
 			t.Errorf("%s: %+v", name, found)
 		}
 		r.Statuses = map[events.DirectoryID]api.ReportedStatus{"1": {Status: api.Status{Node: "n", FullDisk: "it is full"}}}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
 )
@@ -15,8 +16,8 @@ import (
 type Attention struct {
 	// What is the subject. With Condition it identifies the problem over time, so it must not contain a changing figure.
 	What      string             `json:"what"`
-	Message   string             `json:"message"`
-	Do        string             `json:"do,omitempty"` // the remedy, if one is known
+	Message   prose.Text         `json:"message"`
+	Do        prose.Text         `json:"do,omitempty"` // the remedy, if one is known
 	Condition condition.Name     `json:"condition"`
 	Severity  condition.Severity `json:"severity"`
 }
@@ -38,9 +39,9 @@ type Warning struct {
 }
 
 // Warn returns a warning with the rank and the severity of its condition.
-func Warn(c condition.Name, about Subject, message string, do hints.Advice) Warning {
+func Warn[T prose.String](c condition.Name, about Subject, message T, do hints.Advice) Warning {
 	rank := c.Row().Rank
-	shown := Attention{What: about.String(), Message: message, Condition: c, Severity: rank.Severity()}
+	shown := Attention{What: about.String(), Message: prose.Of(message), Condition: c, Severity: rank.Severity()}
 	return Warning{Rank: rank, Attention: shown, Subject: about}.advising(do)
 }
 
@@ -50,7 +51,7 @@ func (w Warning) IsAtPeer() bool { return w.directories != nil }
 // advising returns the warning with other remedies.
 func (w Warning) advising(do hints.Advice) Warning {
 	w.Remedies = do
-	w.Do = do.String()
+	w.Do = do.Text()
 	return w
 }
 
@@ -70,7 +71,7 @@ func (w Warning) In(directory string, id events.DirectoryID) Warning {
 
 // warning returns a warning whose subject is the directory.
 func (row Row) warning(c condition.Name, do hints.Advice, format string, args ...any) Warning {
-	return Warn(c, Named(row.Directory), fmt.Sprintf(format, args...), do).In(row.Directory, row.ID)
+	return Warn(c, Named(row.Directory), prose.Sprintf(format, args...), do).In(row.Directory, row.ID)
 }
 
 // Merge removes duplicate warnings, which several directories may yield, and sorts the rest stably with the worst
@@ -97,7 +98,7 @@ func Merge(all []Warning) []Warning {
 }
 
 // Recorded rebuilds a warning from the form in which an event, or the record of sent messages, stores it. That form has
-// only texts: what is the subject, and do is the remedy.
+// only texts: what is the subject, and do is the remedy. They are shown as they are, so the warning has no Remedies.
 func Recorded(c condition.Name, what, message, do string) Warning {
 	// The subject is the one whose text equals what, or else just that name.
 	about := Named(what)
@@ -108,9 +109,6 @@ func Recorded(c condition.Name, what, message, do string) Warning {
 		}
 	}
 	w := Warn(c, about, message, nil)
-	w.Do = do
-	if do != "" {
-		w.Remedies = hints.Advice{hints.ReadRemedy(do)}
-	}
+	w.Do = prose.Plain(do)
 	return w
 }

@@ -194,7 +194,7 @@ func startTraffic(t *testing.T, b *bus.Bus, l *bus.Log, subject string) *traffic
 	})
 	check := expect(t, 1)
 	run("follow", func() error {
-		return l.Follow(ctx, 1, func(m bus.Message) error { tr.read.Store(m.Sequence); return check(m) })
+		return l.FollowBy(ctx, 1, 0, func(m bus.Message) error { tr.read.Store(m.Sequence); return check(m) })
 	})
 	fold, decided := bus.NewFold(b, new(sync.Mutex), bus.FoldConfig{Recovery: bus.Abort}), uint64(0)
 	run("fold", func() error {

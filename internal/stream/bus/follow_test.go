@@ -59,7 +59,7 @@ func followGoesOn(t *testing.T, b *bus.Bus) {
 	var writers sync.WaitGroup
 	defer writers.Wait()
 	check := expect(t, 1)
-	err := l.Follow(within(t), 1, func(m bus.Message) error {
+	err := l.FollowBy(within(t), 1, 0, func(m bus.Message) error {
 		if m.Sequence == 50 {
 			writers.Go(func() { fill(t, l, subject, 51, 100) })
 		}
@@ -72,7 +72,7 @@ func followGoesOn(t *testing.T, b *bus.Bus) {
 		t.Fatal(err)
 	}
 	check = expect(t, 99)
-	err = l.Follow(within(t), 99, func(m bus.Message) error {
+	err = l.FollowBy(within(t), 99, 0, func(m bus.Message) error {
 		if m.Sequence == 100 {
 			writers.Wait()
 			writers.Go(func() { fill(t, l, subject, 101, 101) })
@@ -93,7 +93,7 @@ func followEnds(t *testing.T, b *bus.Bus) {
 	fill(t, l, subject, 1, 1)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	err := l.Follow(ctx, 1, func(bus.Message) error { cancel(); return nil })
+	err := l.FollowBy(ctx, 1, 0, func(bus.Message) error { cancel(); return nil })
 	if !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v", err)
 	}
@@ -112,7 +112,7 @@ func followEnds(t *testing.T, b *bus.Bus) {
 	}
 	waiting, done := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer done()
-	if err := l.Follow(waiting, 21, nil); !errors.Is(err, context.DeadlineExceeded) {
+	if err := l.FollowBy(waiting, 21, 0, nil); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("while it waits: %v", err)
 	}
 	if err := b.Follow(within(t), "NONE", 1, nil); !errors.Is(err, bus.ErrNotFound) {
@@ -132,7 +132,7 @@ func deleteUnderReader(ctx context.Context, t *testing.T) (b *bus.Bus, name, sub
 	t.Cleanup(cancel)
 	seen, ended := make(chan uint64, 100), make(chan error, 1)
 	go func() {
-		ended <- l.Follow(ctx, 1, func(m bus.Message) error {
+		ended <- l.FollowBy(ctx, 1, 0, func(m bus.Message) error {
 			seen <- m.Sequence
 			return nil
 		})

@@ -479,12 +479,7 @@ func (l *Log) State(ctx context.Context) (State, error) {
 	return state, err
 }
 
-// Follow is [Bus.Follow] on the log.
-func (l *Log) Follow(ctx context.Context, from uint64, f func(Message) error) error {
-	return l.bus.follow(ctx, readSpec{stream: l.name, created: l.created}, max(from, 1), f)
-}
-
-// FollowBy is Follow with a read-ahead of at most ahead bytes, for callers that run many readers.
+// FollowBy is [Bus.Follow] on the log, with a read-ahead of at most ahead bytes, or the usual one for zero.
 func (l *Log) FollowBy(ctx context.Context, from uint64, ahead int, f func(Message) error) error {
 	return l.bus.follow(ctx, readSpec{stream: l.name, created: l.created, ahead: ahead}, max(from, 1), f)
 }

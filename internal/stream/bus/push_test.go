@@ -27,7 +27,7 @@ func TestGuestReadsMuch(t *testing.T) {
 	}
 	live := make(chan error, 1)
 	go func() {
-		live <- guest.Follow(within(t), 1, func(m bus.Message) error {
+		live <- guest.FollowBy(within(t), 1, 0, func(m bus.Message) error {
 			if m.Sequence == messages {
 				return errEnough
 			}
@@ -73,7 +73,7 @@ func TestGuestOutlivesItsDelivery(t *testing.T) {
 	read, ended := make(chan uint64, 10), make(chan error, 1)
 	go func() {
 		check := expect(t, 1)
-		ended <- guest.Follow(within(t), 1, func(m bus.Message) error {
+		ended <- guest.FollowBy(within(t), 1, 0, func(m bus.Message) error {
 			read <- m.Sequence
 			if m.Sequence == 5 {
 				return errEnough

@@ -39,7 +39,7 @@ func TestServerRestart(t *testing.T) {
 	seen, followed := make(chan uint64, 100), make(chan error, 1)
 	check := expect(t, 1)
 	go func() {
-		followed <- l.Follow(ctx, 1, func(m bus.Message) error {
+		followed <- l.FollowBy(ctx, 1, 0, func(m bus.Message) error {
 			seen <- m.Sequence
 			return check(m)
 		})

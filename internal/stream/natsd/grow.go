@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/stream/natsd/jsfile"
@@ -257,7 +258,7 @@ func (g *grower) replicate(ctx context.Context) error {
 			return err
 		}
 		if err := r.Replicate(ctx, a.Config.Name); err != nil {
-			return errors.New(err.Error()) // drop the fault code, so that it is retried until the nodes are back
+			return prose.Errorf("%s", err) // drop the fault code, so that it is retried until the nodes are back
 		}
 		return nil
 	})

@@ -236,7 +236,7 @@ func (all roll) decideDamaged(self report) decision {
 		result.step = restore
 	default:
 		result.reason += "; it copies the streams of the other nodes when a majority runs without it"
-		result.advice = "stop the site, and compare what `" + hints.Command("cluster", "rescue", "--data", self.data) +
+		result.advice = "stop the site, and compare what `" + hints.Command("cluster", "rescue", "--data", self.data).String() +
 			"` shows at node " + self.Node + " with what it shows at the others. It asks before it goes on with one node alone; the writes that the chosen node lacks are then lost"
 		if replaceable {
 			result.advice = adviseEmptyFolder + "the writes that only it and this node's damaged store held are then lost"

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/stream/natsd/jsfile"
 )
 
@@ -56,7 +57,7 @@ func nextRemovalStep(all api.Servers, node string) (removalStep, api.Removing, e
 		return awaitRemoval, left, fault.New(fault.NoQuorum,
 			"the site's nodes have no leader: a majority of them must run for one to be removed")
 	case leaving == nil && !dismissed:
-		return awaitRemoval, left, fault.New(fault.NotFound, "the site has no NATS server called %q: see `tidemark cluster nodes`", node)
+		return awaitRemoval, left, fault.New(fault.NotFound, "the site has no NATS server called %q: see `%s`", node, hints.Command("cluster", "nodes"))
 	case leaving == nil && left.Short == 0 && othersCurrent:
 		left.Done = true
 		return removalDone, left, nil

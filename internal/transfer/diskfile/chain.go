@@ -14,7 +14,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/fileio"
-	"tidemark/internal/proto/hints"
+	"tidemark/internal/base/prose"
 )
 
 // layersMax bounds a chain of backing files.
@@ -211,7 +211,7 @@ func (c *Conversion) checkRawBacking(s *Source, visible uint64) error {
 	}
 	if sign := signOfCut(s.size, s.head.partitionedBytes(), visible); sign != "" {
 		return fault.New(fault.Corrupt, "%s is damaged or incomplete: it has %d bytes of the disk's %d, and %s; copy it again, or if it is whole, add the zeroes with `%s`",
-			s, s.size, visible, sign, hints.Words("truncate", "-s", fmt.Sprint(">", visible), s.path))
+			s, s.size, visible, sign, prose.Words("truncate", "-s", fmt.Sprint(">", visible), s.path))
 	}
 	c.warn("%s has %d bytes of the disk's %d, and the rest counts as zeroes: that is right if the disk was enlarged, and wrong if the file was cut short",
 		s, s.size, visible)

@@ -16,6 +16,8 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/fileio"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/hints"
 )
 
@@ -169,9 +171,9 @@ func (s *Source) checkUnpacked(image string, flags ...string) error {
 	case s.path == stdinPath:
 		return fault.New(fault.Usage, "%s is compressed with %s: pass it through `%s` first", s, p.name, p.decompress)
 	}
-	words := append([]string{hints.Command("image", "import", "-", image)}, flags...)
-	command := strings.Join(words, " ")
-	return fault.New(fault.Usage, "%s is compressed with %s: pipe `%s %s` into `%s`", s, p.name, p.decompress, hints.Words(s.path), command)
+	words := append([]prose.Text{hints.Command("image", "import", "-", image)}, lists.Map(flags, prose.Plain)...)
+	command := prose.Join(words, " ")
+	return fault.New(fault.Usage, "%s is compressed with %s: pipe `%s %s` into `%s`", s, p.name, p.decompress, prose.Words(s.path), command)
 }
 
 // Copy passes the source's data to write, in ascending order, and returns the source's length. It skips holes and

@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -97,7 +98,7 @@ func (e *exporter) find(ctx context.Context) (err error) {
 	return e.Site.ExplainDirectorySnapshot(limited, e.name, err)
 }
 
-func (e *exporter) snapshotCommand(verb, snapshot string) string {
+func (e *exporter) snapshotCommand(verb, snapshot string) prose.Text {
 	return hints.Command("snap", verb, e.name.Join(e.name.Image)+"@"+snapshot)
 }
 
@@ -145,7 +146,7 @@ func (e *exporter) removeSnapshot(ctx context.Context, r api.SnapRequest, cause 
 	ctx, cancel := e.cleanupContext(ctx, cause)
 	defer cancel()
 	if err := api.SnapRemove.Do(ctx, e.host(e.directory), r); fault.Ignore(fault.NotFound, err) != nil {
-		e.Console.Warn(fmt.Sprintf("the export's snapshot may remain (%v): run `%s`", err, e.snapshotCommand("remove", r.Snapshot)))
+		e.Console.Warnf("the export's snapshot may remain (%v): run `%s`", err, e.snapshotCommand("remove", r.Snapshot))
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/feature/parcel"
 	"tidemark/internal/gateway"
 	"tidemark/internal/nbd"
@@ -114,7 +115,7 @@ func (i *importer) inspect(ctx context.Context, o ImportOptions) (size uint64, e
 		}
 		for _, warning := range i.conversion.Warnings() {
 			i.Progress.End()
-			i.Console.Warn(warning)
+			i.Console.Warnf("%s", warning)
 		}
 		return i.conversion.Size(), nil
 	}
@@ -187,8 +188,8 @@ func (i *importer) runAsClient(ctx context.Context, r api.ImageCreateRequest) (e
 		temporary := i.name.Join(r.Image)
 		clearClient := hints.Command("client", "clear", i.directory.Name, client.ID().String())
 		removeImage := hints.Command("image", "remove", temporary)
-		i.Console.Warn(fmt.Sprintf("the incomplete image %s may remain (%v): the next import of that name removes it, and so do `%s` and `%s`",
-			temporary, undoErr, clearClient, removeImage))
+		i.Console.Warnf("the incomplete image %s may remain (%v): the next import of that name removes it, and so do `%s` and `%s`",
+			temporary, undoErr, clearClient, removeImage)
 	} else if i.stage >= created {
 		// The owner has normally forgotten the client by now, but not if it was evicted, or if the owner has just changed.
 		_ = i.dismissClient(ctx, api.ClientClear, client.ID())
@@ -232,7 +233,7 @@ func (i *importer) run(ctx context.Context, r api.ImageCreateRequest) (err error
 	err = cmp.Or(i.removeSnapshots(ctx, i.image), ctx.Err())
 	if fault.CodeOf(err) == fault.Busy { // a snapshot is protected or in use
 		i.stage = kept
-		return fmt.Errorf("%w; the whole disk is in %s: free its snapshots with `snap unprotect` and `snap remove`, then run `%s`",
+		return prose.Errorf("%w; the whole disk is in %s: free its snapshots with `snap unprotect` and `snap remove`, then run `%s`",
 			err, i.image.Name, hints.Command("image", "rename", i.image.Name, i.name.Image))
 	}
 	if err != nil {
@@ -262,7 +263,7 @@ func (i *importer) fill(ctx context.Context) (length uint64, err error) {
 	}
 	sender := parcel.Sender{Conn: site.Conn(), Directory: i.directory.ID, GaveUp: func(cause error) {
 		i.Progress.End()
-		i.Console.Warn(fmt.Sprintf("the import begins again, through the journal: %v", cause))
+		i.Console.Warnf("the import begins again, through the journal: %v", cause)
 		i.Progress.Begin("importing " + i.name.String())
 	}}
 	done, err := sender.Fill(ctx, i.image.UUID, func(ctx context.Context, to nbd.Device) (err error) {

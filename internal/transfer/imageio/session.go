@@ -46,7 +46,7 @@ const (
 // Console shows messages to the user.
 type Console interface {
 	Infof(format string, args ...any)
-	Warn(warnings ...string)
+	Warnf(format string, args ...any)
 }
 
 // Progress shows how far a transfer has come, in bytes.

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/transfer/journaltext"
@@ -293,7 +294,7 @@ func (i *importer) flush(ctx context.Context) error {
 		}
 
 		// The host has refused the line after those that it has done, and has executed none of the rest.
-		refused := badLine(sent[done].number, errors.New(reply.Refused.Message))
+		refused := badLine(sent[done].number, prose.Errorf("%s", reply.Refused.Message))
 		if !i.skipBad {
 			return refused
 		}

@@ -116,8 +116,8 @@ func (j stream) entries(ctx context.Context, f func(b *events.Batch, i int) erro
 	err := j.read(ctx, func(m bus.Message) error {
 		message, err := events.DecodeJournal(m.Data)
 		if err != nil {
-			return fault.New(fault.Corrupt, "message %d of %s: %w; `tidemark journal inspect` looks for more, and `tidemark journal export --no-error` skips it",
-				m.Sequence, j.name, err)
+			return fault.New(fault.Corrupt, "message %d of %s: %w; `%s` looks for more, and `%s` skips it",
+				m.Sequence, j.name, err, hints.Command("journal", "inspect"), hints.Command("journal", "export", "--no-error"))
 		}
 		return eachEntry(message, f)
 	})
@@ -125,8 +125,8 @@ func (j stream) entries(ctx context.Context, f func(b *events.Batch, i int) erro
 	if gap, ok := errors.AsType[*bus.GapError](err); ok {
 		// A gap is damage only if the stream still begins before it. Otherwise a trim may have made it.
 		if now, stateErr := j.bus.State(ctx, j.name); stateErr == nil && now.First < gap.Got {
-			return fault.New(fault.Corrupt, "messages %d to %d of %s cannot be read; `tidemark journal export --no-error` skips them",
-				gap.Want, gap.Got-1, j.name)
+			return fault.New(fault.Corrupt, "messages %d to %d of %s cannot be read; `%s` skips them",
+				gap.Want, gap.Got-1, j.name, hints.Command("journal", "export", "--no-error"))
 		}
 		return fault.New(fault.NotReady, "%w: it may just have been cut; try again", err)
 	}
@@ -137,7 +137,7 @@ func (j stream) entries(ctx context.Context, f func(b *events.Batch, i int) erro
 type Console interface {
 	Infof(format string, args ...any)
 	// ShowSummary prints a result in full, or its summary of one line.
-	ShowSummary(result any, summary string) error
+	ShowSummary(result, summary any) error
 }
 
 // Session works on the journals of one site, and prints to a console.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
@@ -40,7 +41,7 @@ func (s *State) showRemedy(r hints.Remedy) Remedy {
 	case r.Host() != "":
 		return Remedy{Text: r.String()}
 	case r.Purpose == "":
-		return Remedy{Text: r.Outcome("; "), Command: s.withSite(r.Steps.String())}
+		return Remedy{Text: r.Outcome("; ").String(), Command: s.withSite(r.Steps.Text())}
 	}
 	return Remedy{Text: s.withSite(r.Lead()), Command: s.withSite(r.Command())}
 }
@@ -153,7 +154,7 @@ func (s *State) concernsAbout(r *row) []concern {
 // all, and at least one for each condition. While the polls of the site fail, that failure heads the list.
 func (s *State) fillConcerns(f *Frame, all []concern, now time.Time) {
 	if s.blind() {
-		all = append([]concern{{Warning: overview.Unassessed(s.failure), since: s.failed}}, all...)
+		all = append([]concern{{Warning: overview.Unassessed(prose.Plain(s.failure)), since: s.failed}}, all...)
 	}
 	for _, c := range someOfEach(all, concernsMax) {
 		f.Concerns = append(f.Concerns, s.showConcern(c, f.Directory == "", now))
@@ -201,14 +202,15 @@ func levelOf(r condition.Rank) Level {
 // site. Normally the flag gives the site's address. If the site requires keys, an address is not enough, and the page
 // does not know its reader's key. The command then gets --only-at instead. It connects as the reader has configured,
 // and any site but the named one refuses it.
-func (s *State) withSite(text string) string {
+func (s *State) withSite(text prose.Text) string {
 	switch {
 	case s.last == nil:
-		return text
+		return text.String()
 	case !s.last.Map.Site.Endpoint.Auth:
 		return hints.WithSite(s.last.URL, text)
 	}
-	return hints.Redirect(text, func(_ string, at hints.Place) string {
+	return hints.Redirect(text, func(step hints.Step) string {
+		at := step.At
 		if at == (hints.Place{}) || s.last.Map.IsHere(at) {
 			return hints.Place{Site: s.last.Map.NameOf(s.last.Map.Site.Name, s.last.Map.Site.UUID)}.Flags()
 		}

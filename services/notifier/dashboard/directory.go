@@ -245,7 +245,7 @@ func (s *State) fillCopies(t *Table, r *row, shown DirectoryRow) {
 				continue
 			}
 			name := Cell{Text: "node " + m.Node, More: "standby, " + words(string(m.Role))}
-			state := Cell{Mark: s.current(memberLevel(m.State)), Text: memberState(m.State), More: cut(m.Error, detailMax)}
+			state := Cell{Mark: s.current(memberLevel(m.State)), Text: memberState(m.State), More: cut(m.Error.String(), detailMax)}
 			t.add(name, state, text(positionText(m.Position)), text(none))
 		}
 	}

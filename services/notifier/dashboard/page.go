@@ -385,7 +385,7 @@ func jobLevel(j api.Job) Level {
 // its end. The parameter of is the first cell, which names the image or directory.
 func (s *State) jobCells(j api.Job, of Cell, now time.Time) []Cell {
 	of.More = string(j.Type)
-	state := Cell{Mark: s.current(jobLevel(j)), Text: string(j.State), More: cut(j.Error, detailMax)}
+	state := Cell{Mark: s.current(jobLevel(j)), Text: string(j.State), More: cut(j.Error.String(), detailMax)}
 	if j.Ending != "" {
 		state.Text = string(j.Ending)
 		return []Cell{of, state, text(clock(j.Ended, now))}

@@ -177,7 +177,7 @@ func (t *tracker) endDelay(o openProblem) time.Duration {
 func (t *tracker) beginning(w overview.Warning) *events.LifecycleNoted {
 	note := &events.ConditionNote{
 		Name: string(w.Condition), Subject: w.What, Severity: string(w.Severity),
-		Message: shorten(w.Message), Do: shorten(cmp.Or(w.Do, w.Condition.Row().Do)),
+		Message: shorten(w.Message.String()), Do: shorten(cmp.Or(w.Do.String(), w.Condition.Row().Do)),
 	}
 	event := &events.LifecycleNoted{
 		Node: t.node, What: events.ConditionBegan, With: note.Name, Condition: note,

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
@@ -157,7 +158,7 @@ func (o origin) adviceLines(c overview.Cause) (all []string) {
 		}
 	}
 	if useOwn && len(c.Warnings) > 1 {
-		all = append(all, "That is for the first of them. See the remedies for the others:", "  "+o.atSite(overview.ShowAll))
+		all = append(all, "That is for the first of them. See the remedies for the others:", "  "+o.atSite(overview.ShowAll()))
 	}
 	return all
 }
@@ -197,7 +198,7 @@ func (o origin) command(r hints.Remedy) string {
 	for i := range r.Steps {
 		r.Steps[i].Program = cmp.Or(r.Steps[i].Program, "tidemark")
 	}
-	return r.Command()
+	return r.Command().String()
 }
 
 // evidence returns the text with which `status` reports a cause, for a message. A long text is replaced by a reference
@@ -239,8 +240,9 @@ func mayReplace(f finding, e entry) bool {
 
 // atSite adds to each tidemark command in a text the flag that names the site at which it must run. The command then
 // refuses to run at any other site, which the reader's shell may have selected.
-func (o origin) atSite(text string) string {
-	return hints.Redirect(text, func(_ string, at hints.Place) string {
+func (o origin) atSite(text prose.Text) string {
+	return hints.Redirect(text, func(step hints.Step) string {
+		at := step.At
 		if peer, found := lists.Find(o.sites, func(p overview.PoolPeer) bool { return at.URL != "" && p.URL == at.URL }); found {
 			// Name the peer in place of its address, which is of no use to a reader without a key for that site.
 			return hints.Place{Site: peer.Site}.Flags()

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
@@ -73,7 +74,7 @@ func atWest(s *api.ReportedStatus) {
 
 func (e *example) trouble(c condition.Name, runs bool, detail string) {
 	r := &e.web.Guest.Reports[0]
-	r.Troubles = []api.GuestTrouble{{Condition: string(c), Detail: detail}}
+	r.Troubles = []api.GuestTrouble{{Condition: string(c), Detail: prose.Plain(detail)}}
 	if !runs {
 		r.RunningSeconds = 0
 	}

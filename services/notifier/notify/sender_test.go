@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
@@ -209,7 +210,7 @@ func TestACauseThatSpreadsIsToldAgainOnlyIfCritical(t *testing.T) {
 }
 
 func because(w overview.Warning, reason string) overview.Warning {
-	w.Reason, w.Message = reason, reason
+	w.Reason, w.Message = reason, prose.Plain(reason)
 	return w
 }
 

@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/stream/bus"
 )
 
@@ -138,8 +139,8 @@ func (s *Service) retry(ctx context.Context, r api.Letters) ([]api.DeadLetter, e
 				return nil, nil
 			}
 			return nil, fault.New(fault.NotReady,
-				"webhook %s at %s is not configured any more: start the notifier with its URL, or `tidemark webhook dead discard` it",
-				d.Webhook, d.Host)
+				"webhook %s at %s is not configured any more: start the notifier with its URL, or `%s` it",
+				d.Webhook, d.Host, hints.Command("webhook", "dead", "discard"))
 		}
 		return &events.LetterResent{
 			Webhook: d.Webhook, Host: d.Host, Sequence: d.Sequence, Turn: d.Turn, At: events.InstantOf(time.Now()),
@@ -187,7 +188,7 @@ func (s *Service) resolveLetters(
 		}
 	}
 	if len(settled) == 0 && r.Sequence != 0 {
-		return nil, fault.New(fault.NotFound, "no such dead letter: `tidemark webhook dead list` shows them")
+		return nil, fault.New(fault.NotFound, "no such dead letter: `%s` shows them", hints.Command("webhook", "dead", "list"))
 	}
 	return settled, nil
 }

@@ -30,6 +30,7 @@ import (
 	"tidemark/internal/daemon/restoreguard"
 	"tidemark/internal/daemon/usersync"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/stream/bus"
 )
 
@@ -227,10 +228,10 @@ func accessRows(t *term.Table, all []api.AccessReport) {
 			t.Row(g.Node, change.Kind, change.Name, change.Pool, is, change.Do)
 		}
 		if g.Damaged != "" {
-			t.Row(g.Node, "-", "-", "-", "not known: "+g.Damaged, "check the keys and peers, then: tidemark access compare --accept")
+			t.Row(g.Node, "-", "-", "-", "not known: "+g.Damaged, "check the keys and peers, then: "+hints.Command("access", "compare", "--accept"))
 		}
 		if g.Restored && len(g.Changes) == 0 {
-			t.Row(g.Node, "-", "-", "-", "the same as before", "tidemark access compare --accept")
+			t.Row(g.Node, "-", "-", "-", "the same as before", hints.Command("access", "compare", "--accept"))
 		}
 	}
 }

@@ -7,11 +7,10 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/spf13/cobra"
-
 	"tidemark/cmd/tidemark/internal/contexts"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/overview"
@@ -24,37 +23,29 @@ import (
 // too, as when a script uses one TIDEMARK_CREDS for all sites. Otherwise it gets --only-at, which works at that site and
 // is refused at every other.
 type advice struct {
-	cli  *cli
-	root *cobra.Command
+	cli *cli
 
 	mu        sync.Mutex
 	known     *knownSites // nil until it is needed
 	elsewhere []string    // the sites that commands with --only-at name
 }
 
-// redirect adds flags to the tidemark commands that a message quotes, so that each command reaches the site that it is
-// meant for when the user pastes it. If the running command has used no site, redirect returns the text unchanged.
-func (a *advice) redirect(ctx context.Context, text string) string {
-	if !strings.Contains(text, "tidemark ") {
-		return text
-	}
-	to, ok := a.cli.site.used()
-	if !ok {
-		return text
-	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return hints.Redirect(text, func(command string, at hints.Place) string {
-		exists := slices.ContainsFunc(a.root.Commands(), func(cmd *cobra.Command) bool { return cmd.Name() == command })
-		if !exists {
+// redirect renders a text, and adds flags to its commands, so that each reaches the site that it is meant for when the user
+// pastes it. If the running command has used no site, it adds nothing.
+func (a *advice) redirect(ctx context.Context, text prose.Text) string {
+	return hints.Redirect(text, func(step hints.Step) string {
+		to, ok := a.cli.site.used()
+		if !ok {
 			return ""
 		}
+		a.mu.Lock()
+		defer a.mu.Unlock()
 
+		at := step.At
 		forThisSite := at == (hints.Place{}) || at.URL == redact.URL(to.URL())
 		if forThisSite || a.sites(ctx, to).here.IsHere(at) {
-			movesRole := command == "failover" || command == "failback"
 			// Only an operator may run these commands. At the site's own host, the local site's key is used instead.
-			if !isOperator(to) && movesRole && a.cli.isLocal(ctx, to) {
+			if !isOperator(to) && step.Is("failover", "failback") && a.cli.isLocal(ctx, to) {
 				return a.flagsOf(ctx, a.cli.localTarget())
 			}
 			return a.flagsOf(ctx, to)
@@ -71,7 +62,7 @@ func (a *advice) redirect(ctx context.Context, text string) string {
 // redirectError returns an error with the same code as err, in whose message the quoted tidemark commands have the
 // flags that reach their sites. If some of those commands must be run at another site, the message also says so.
 func (a *advice) redirectError(ctx context.Context, err error) error {
-	message := a.redirect(ctx, err.Error())
+	message := a.redirect(ctx, prose.Of(err))
 	if note := a.note(); note != "" {
 		message += "; " + note
 	}
@@ -100,9 +91,9 @@ func (a *advice) note() string {
 func (a *advice) flagsOf(ctx context.Context, to contexts.Context) (flags string) {
 	switch {
 	case to.Name != "":
-		return hints.Words("--"+contextFlag, to.Name)
+		return prose.Words("--"+contextFlag, to.Name)
 	case a.cli.site.urlFile != "":
-		flags = hints.Words("--nats-url", "@"+absolute(a.cli.site.urlFile))
+		flags = prose.Words("--nats-url", "@"+absolute(a.cli.site.urlFile))
 	case redact.URL(to.URL()) != to.URL():
 		// The URL has a password, which must not be printed. So the flags only name the site, and the user has to give
 		// its address again.
@@ -112,10 +103,10 @@ func (a *advice) flagsOf(ctx context.Context, to contexts.Context) (flags string
 		flags = hints.Place{URL: to.URL()}.Flags()
 	}
 	if to.Creds != "" {
-		flags += " " + hints.Words("--creds", absolute(to.Creds))
+		flags += " " + prose.Words("--creds", absolute(to.Creds))
 	}
 	if to.CA != "" {
-		flags += " " + hints.Words("--nats-ca", absolute(to.CA))
+		flags += " " + prose.Words("--nats-ca", absolute(to.CA))
 	}
 	return strings.TrimSpace(flags)
 }
@@ -170,7 +161,7 @@ func (k *knownSites) flagsFor(at hints.Place) (flags, onlyAt string) {
 		sameSite := c.SiteUUID == p.Peer.Peer || (c.SiteUUID == "" && overview.ShareAddress(c.URL(), p.URL))
 		mayRepair := c.Role == "" || c.Role == grants.RoleOperator
 		if sameSite && mayRepair {
-			return hints.Words("--"+contextFlag, c.Name), ""
+			return prose.Words("--"+contextFlag, c.Name), ""
 		}
 	}
 	keyMayWorkThere := !k.ownKey && !p.OwnAuthority

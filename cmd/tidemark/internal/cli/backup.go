@@ -14,6 +14,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/proto/api"
@@ -169,7 +170,7 @@ func runRepoJob[Body any](
 	}
 	job, err = awaitSuccess(ctx, r.cli, r.Client, d, job)
 	if fault.CodeOf(err) == fault.NotFound && job.Ending == "" {
-		err = fmt.Errorf("%s was interrupted, because the directory has moved or restarted: see `%s`, and start it again",
+		err = prose.Errorf("%s was interrupted, because the directory has moved or restarted: see `%s`, and start it again",
 			jobTitle(job), hints.Command("backup", "list", "--repo", r.name))
 	}
 	return job, err

@@ -2,10 +2,10 @@ package cli
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -21,9 +21,9 @@ const advisedMax = 20
 // A new backup stores the damaged data again, which may repair the older backups too. Damage that remains after one new
 // backup, such as a lost segment of a continuous backup, is not repaired by more backups. The user then has to put the
 // lost objects back, salvage what is left, or remove the backups.
-func damageAdvice(repository string, damaged []api.DamagedBackup, all []api.Backup) string {
+func damageAdvice(repository string, damaged []api.DamagedBackup, all []api.Backup) prose.Text {
 	ids := lists.Map(damaged[:min(len(damaged), advisedMax)], func(d api.DamagedBackup) string { return d.ID })
-	var creates []string
+	var creates []prose.Text
 	for _, b := range all {
 		if slices.Contains(ids, b.ID) && b.Directory != "" && !hasWholeSuccessor(b, all) {
 			creates = append(creates, hints.Command("backup", "create", b.Directory, "--repo", repository, "--wait"))
@@ -43,7 +43,7 @@ func damageAdvice(repository string, damaged []api.DamagedBackup, all []api.Back
 	}
 	slices.Sort(creates)
 	steps := append(slices.Compact(creates), hints.Command("backup", "verify", "--repo", repository))
-	return "first make a new backup, which may repair them too: `" + strings.Join(steps, " && ") + "`; if no site can make one, " + choices
+	return "first make a new backup, which may repair them too: `" + prose.Join(steps, " && ") + "`; if no site can make one, " + choices
 }
 
 // hasWholeSuccessor reports whether old's directory has another backup that is complete, undamaged and at least as new.

@@ -21,7 +21,7 @@ func TestRemovalIsAdvisedFirstOnlyAfterAWholeBackup(t *testing.T) {
 		{api.Backup{Directory: "vms/web", State: "complete", Time: 3}, "backup create vms/db"},
 	} {
 		advice := damageAdvice("r", []api.DamagedBackup{{ID: "a"}}, []api.Backup{damaged, c.other})
-		if _, steps := hints.FirstLine(advice); len(steps) == 0 || !steps[0].Is(c.want) {
+		if steps := advice.Commands(); len(steps) == 0 || !hints.StepOf(steps[0]).Is(c.want) {
 			t.Errorf("beside %+v: %s", c.other, advice)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/proto/api"
@@ -220,7 +221,7 @@ func restoreRows(t *term.Table, r *admin.Restore) {
 	}
 	for _, d := range r.In(admin.RestoreFailed) {
 		t.Gap()
-		t.Message(d.Directory + ": " + term.OneLine(d.Error))
+		t.Message(prose.Sprintf("%s: %s", d.Directory, term.OneLine(d.Error)))
 	}
 	if len(r.Schedules) > 0 {
 		t.Gap()

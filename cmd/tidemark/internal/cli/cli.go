@@ -32,6 +32,7 @@ import (
 	"tidemark/internal/auth/sshsigner"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
@@ -68,8 +69,8 @@ func Run(ctx context.Context, args []string, in io.Reader, out, messages io.Writ
 // runLine runs a command line, reports its error and returns the exit code.
 func (c *cli) runLine(ctx context.Context, args []string) int {
 	root := newRoot(c)
-	advice := &advice{cli: c, root: root}
-	c.Redirect = func(text string) string { return advice.redirect(ctx, text) }
+	advice := &advice{cli: c}
+	c.Redirect = func(text prose.Text) string { return advice.redirect(ctx, text) }
 	c.adviceNote = advice.note
 	err := c.execute(ctx, root, args)
 	if err == nil {

@@ -180,7 +180,7 @@ func TestWhatAClientDidIsShownAndImported(t *testing.T) {
 func TestWhatIsOnlyNotedDoesNotCountForACheck(t *testing.T) {
 	var site siteStatus
 	site.setAttention(overview.Merge([]overview.Warning{{Rank: condition.Noted}, {Rank: condition.Busy, What: "vms/a"}}))
-	if state, v := site.check(nil); state != pluginWarning || v.Message != ": vms/a: " || !strings.Contains(v.Performance, "warning=1;") {
+	if state, v := site.check(nil); state != pluginWarning || v.Message.String() != ": vms/a: " || !strings.Contains(v.Performance, "warning=1;") {
 		t.Errorf("%v, %+v", state, v)
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -112,7 +113,7 @@ func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.PointIn
 		return err
 	}
 	if d, err = awaitClone(ctx, c, s, d); err != nil {
-		return fmt.Errorf("%w; %s is still being built: `%s` gives it up", err, name, hints.Command("dir", "remove", name.String()))
+		return prose.Errorf("%w; %s is still being built: `%s` gives it up", err, name, hints.Command("dir", "remove", name.String()))
 	}
 	if d.State != overview.Mapped {
 		return abandonClone(ctx, c, s, d)
@@ -213,7 +214,7 @@ func abandonClone(ctx context.Context, c *cli, s *admin.Client, d api.Directory)
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	why := fmt.Errorf("%s cannot be built: %s", d.Name, d.ShortError())
+	why := prose.Errorf("%s cannot be built: %s", d.Name, d.ShortError())
 	removal := api.Removal{Pool: d.Pool, Path: d.Path, Force: true}
 	if err := api.DirectoryRemove.Do(ctx, s, removal); err != nil {
 		return fmt.Errorf("%w; nor is it removed again: %w", why, err)

@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/overview"
@@ -93,7 +94,7 @@ func awaitClonedImage(
 		}
 	} else {
 		if d, err = awaitClone(ctx, c, s, d); err != nil {
-			return image, fmt.Errorf("%w; %s is still being built: `%s` gives it up", err, d.Name, hints.Command("dir", "remove", d.Name))
+			return image, prose.Errorf("%w; %s is still being built: `%s` gives it up", err, d.Name, hints.Command("dir", "remove", d.Name))
 		}
 		if d.State != overview.Mapped {
 			return image, abandonClone(ctx, c, s, d)

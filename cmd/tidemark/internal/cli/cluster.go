@@ -19,6 +19,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/quorum"
 	"tidemark/internal/base/redact"
@@ -191,12 +192,12 @@ func clusterRows(t *term.Table, c api.Cluster) {
 	t.Gap()
 	t.Row("NODE", "ZONE", "ROLE", "STATE", "POSITION", "NOTE")
 	for _, m := range c.Nodes {
-		var notes []string
+		var notes []prose.Text
 		if m.Node == c.Owner {
 			notes = append(notes, "owner")
 		}
 		if m.Age != nil {
-			notes = append(notes, quantity.Seconds(*m.Age)+" old")
+			notes = append(notes, prose.Sprintf("%s old", quantity.Seconds(*m.Age)))
 		}
 		if m.Leaving {
 			notes = append(notes, "to be replaced")
@@ -204,7 +205,7 @@ func clusterRows(t *term.Table, c api.Cluster) {
 		if m.Error != "" {
 			notes = append(notes, term.OneLine(m.Error))
 		}
-		t.Row(m.Node, cmp.Or(m.Zone, "-"), string(m.Role), m.State, m.Position, cmp.Or(strings.Join(notes, "; "), "-"))
+		t.Row(m.Node, cmp.Or(m.Zone, "-"), string(m.Role), m.State, m.Position, cmp.Or(prose.Join(notes, "; "), "-"))
 	}
 }
 
@@ -323,7 +324,7 @@ count is 0 and all nodes are CURRENT.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
 			all, err := api.ServerList.Call(ctx, s, api.ServerListRequest{})
 			if rpc.IsNoResponder(err) && !s.InEmbeddedCluster() {
-				return fault.New(fault.NotFound, "NATS at %s is no cluster of nodes that were started with --cluster-listen: `tidemark status` shows the site", redact.URL(s.URL()))
+				return fault.New(fault.NotFound, "NATS at %s is no cluster of nodes that were started with --cluster-listen: `%s` shows the site", redact.URL(s.URL()), hints.Command("status"))
 			} else if err != nil {
 				return err
 			}
@@ -605,12 +606,12 @@ func rescueRows(t *term.Table, plan *streamrepair.Rescue) {
 	t.Gap()
 	for _, d := range plan.Directories {
 		for _, note := range d.Notes {
-			t.Line(d.Name + ": " + note)
+			t.Line(prose.Sprintf("%s: %s", d.Name, note))
 		}
 	}
 	for _, warning := range plan.Warnings {
 		t.Line(warning)
 	}
 	t.Line("Whatever the others did while this node was down or lagging is missing, and not listed: writes, directories, settings, removed peers.")
-	t.Line("Replicas of these primaries stop following until `tidemark mirror resync`. One that has more shows a split brain.")
+	t.Line("Replicas of these primaries stop following until `" + hints.Command("mirror", "resync") + "`. One that has more shows a split brain.")
 }

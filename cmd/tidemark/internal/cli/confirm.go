@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 )
 
 // yesFlag defines --yes for a command that calls [cli.confirm].
@@ -33,7 +34,7 @@ func (c *cli) asks() bool { return !c.agreed() && c.Interactive() }
 // confirm prints losses, the lines that say what the command would destroy, and asks the question. It returns an error
 // unless the answer is yes. In a script, or with --yes or TIDEMARK_YES, it returns nil without asking. A person may
 // think for a long time, so ctx must not have the deadline of --timeout.
-func (c *cli) confirm(ctx context.Context, question string, losses ...string) error {
+func (c *cli) confirm(ctx context.Context, question string, losses ...prose.Text) error {
 	if !c.asks() || c.Ask(ctx, question, losses...) {
 		return nil
 	}

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/overview"
@@ -141,7 +142,7 @@ func (c *cli) removeConflicts(ctx context.Context, s *admin.Client, args []strin
 	}
 	if len(names) > 0 {
 		loss := "These conflict images hold writes that their images lack: " + overview.Some(names, questionNamesMax)
-		if err := c.confirm(ctx, "Remove them for good?", loss); err != nil {
+		if err := c.confirm(ctx, "Remove them for good?", prose.Plain(loss)); err != nil {
 			return err
 		}
 	}
@@ -162,7 +163,7 @@ func (c *cli) removeConflictsOf(ctx context.Context, m *treeMember, images []adm
 		case err == nil:
 			removed = append(removed, image.Image.Image)
 		case fault.CodeOf(err) == fault.NotPrimary:
-			m.output.Warnings = []string{"conflict images that came from its primary stay until they are removed there"}
+			m.output.Warnings = []prose.Text{"conflict images that came from its primary stay until they are removed there"}
 		default:
 			m.err = cmp.Or(m.err, fault.Ignore(fault.NotFound, err))
 		}

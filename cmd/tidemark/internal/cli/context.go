@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/auth/invite"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/hints"
 )
@@ -323,8 +324,8 @@ the export is called tidemark.`,
 			if from.Role != "" && from.Role != grants.RoleOperator {
 				c.Infof("warning: context %s has a %s's key, and only an operator's may read every stream", from.Name, from.Role)
 			}
-			nats := hints.Words("nats", "--context", from.Name, "stream")
-			return c.ShowVerbatim(map[string]string{"context": from.Name, "file": file}, func(t *term.Table) {
+			nats := prose.Words("nats", "--context", from.Name, "stream")
+			return c.Show(map[string]string{"context": from.Name, "file": file}, func(t *term.Table) {
 				t.Line("wrote " + file)
 				t.Line("use it like this:")
 				t.Line("  " + nats + " ls")

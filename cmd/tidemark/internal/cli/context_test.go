@@ -19,6 +19,7 @@ import (
 	"tidemark/cmd/tidemark/internal/contexts"
 	"tidemark/internal/auth/invite"
 	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
@@ -193,7 +194,7 @@ func TestPrintedCommandsWorkWithKeysAndTLS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	both.must("tidemark pool list " + hints.Words("--nats-url", exported["url"], "--creds", exported["nkey"], "--nats-ca", exported["ca"]))
+	both.must("tidemark pool list " + prose.Words("--nats-url", exported["url"], "--creds", exported["nkey"], "--nats-ca", exported["ca"]))
 	atEast.must("tidemark context use at-east && tidemark pool create vms")
 	atWest.must("tidemark context use at-west && tidemark pool create vms")
 	both.must("tidemark --context at-east mirror peer create-token vms | tidemark --context at-west mirror peer import-token vms")
@@ -251,10 +252,10 @@ func TestPrintedCommandsWorkWithASharedKey(t *testing.T) {
 	key := filepath.Join(data, "east", "operator.nk")
 	serve := func(site string) string {
 		s := startServe(t, "--data", filepath.Join(data, site), "--site", site, "--auth")
-		return "export " + hints.Words("TIDEMARK_CREDS="+key, "TIDEMARK_NATS_URL="+s.values["nats"]) + "; "
+		return "export " + prose.Words("TIDEMARK_CREDS="+key, "TIDEMARK_NATS_URL="+s.values["nats"]) + "; "
 	}
 	east := serve("east")
-	u.must("mkdir " + hints.Words(filepath.Join(data, "west")) + " && cp -p " + hints.Words(key, filepath.Join(data, "west")))
+	u.must("mkdir " + prose.Words(filepath.Join(data, "west")) + " && cp -p " + prose.Words(key, filepath.Join(data, "west")))
 	west := serve("west")
 	u.must(east + "tidemark pool create vms && tidemark image create vms/a/disk --size 1MiB")
 	u.must("(" + east + "tidemark mirror peer create-token vms) | (" + west + "tidemark pool create vms && tidemark mirror peer import-token vms)")
@@ -281,7 +282,7 @@ func TestPrintedCommandsWorkWithAPassword(t *testing.T) {
 		if strings.Contains(line, "s3cret") || !strings.Contains(line, "east") {
 			t.Errorf("%s advises %s", start, line)
 		}
-		u.must(export + "line=" + hints.Words(line) + "; $line")
+		u.must(export + "line=" + prose.Words(line) + "; $line")
 	}
 }
 

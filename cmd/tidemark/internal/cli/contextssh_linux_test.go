@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -93,9 +94,9 @@ func TestStatusOffersADrilledPlan(t *testing.T) {
 	const offer = "tidemark failback vms"
 	for drilled, want := range map[string]string{"nightly": "tidemark failback --plan " + file + " vms", "elsewhere": offer} {
 		c, messages := new(cli), new(strings.Builder)
-		c.Messages, c.Redirect = messages, func(text string) string { return text }
+		c.Messages, c.Redirect = messages, prose.Text.String
 		c.offerPlans(t.Context(), siteStatus{steps: hints.Line{hints.Here("failback", "vms")}, Drills: []api.PlanDrills{{Plan: drilled}}})
-		if got := c.Redirect(offer); got != want || strings.Contains(messages.String(), "--plan") != (want == offer) {
+		if got := c.Redirect(prose.Read(offer)); got != want || strings.Contains(messages.String(), "--plan") != (want == offer) {
 			t.Errorf("after a drill of %s: %s\n%s", drilled, got, messages)
 		}
 	}
@@ -114,10 +115,10 @@ func TestStatusPrefersThePlanThatHasPassed(t *testing.T) {
 			want = file
 		}
 		c, messages := new(cli), new(strings.Builder)
-		c.Messages, c.Redirect = messages, func(text string) string { return text }
+		c.Messages, c.Redirect = messages, prose.Text.String
 		drills := []api.PlanDrills{{Plan: "nightly", Last: &events.DrillResult{Passed: drill.passed}}}
 		c.offerPlans(t.Context(), siteStatus{steps: hints.Line{hints.Here("failback", "vms")}, Drills: drills})
-		if got := c.Redirect(offer); !strings.Contains(got, want) || strings.Contains(messages.String(), "failed") == drill.passed {
+		if got := c.Redirect(prose.Read(offer)); !strings.Contains(got, want) || strings.Contains(messages.String(), "failed") == drill.passed {
 			t.Errorf("%+v: %s\n%s", drill, got, messages)
 		}
 	}

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -12,6 +11,7 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 )
@@ -26,7 +26,7 @@ type danger struct {
 	notForTrees bool
 }
 
-type lossFunc func(context.Context, invocation) ([]string, error)
+type lossFunc func(context.Context, invocation) ([]prose.Text, error)
 
 // invocation is a command line whose losses are assessed.
 type invocation struct {
@@ -121,17 +121,23 @@ func (c *cli) askAbout(ctx context.Context, d danger, in invocation) error {
 	case err == nil && len(losses) == 0:
 		return nil
 	case err != nil:
-		losses = []string{in.args[0] + ": " + unknownLoss(err)}
+		losses = []prose.Text{prose.Sprintf("%s: %s", in.args[0], orUnknown("", err))}
 	}
 	return c.confirm(ctx, d.question, losses...)
 }
 
-func unknownLoss(why error) string { return fmt.Sprintf("what would be lost is not known: %v", why) }
+// orUnknown returns the text of a loss, or why it is not known.
+func orUnknown(loss string, why error) prose.Text {
+	if why != nil {
+		return prose.Sprintf("what would be lost is not known: %v", why)
+	}
+	return prose.Plain(loss)
+}
 
 // always returns a [lossFunc] that reports the same loss for every run of a command, without asking the site.
 func always(loss string) lossFunc {
-	return func(_ context.Context, in invocation) ([]string, error) {
-		return []string{strings.Join(in.args, " ") + ": " + loss}, nil
+	return func(_ context.Context, in invocation) ([]prose.Text, error) {
+		return []prose.Text{prose.Sprintf("%s: %s", strings.Join(in.args, " "), loss)}, nil
 	}
 }
 
@@ -139,7 +145,7 @@ func always(loss string) lossFunc {
 // or more directories. That function calls loss for the directories concurrently, and merges equal texts into one line.
 // loss returns "" if a directory would lose nothing. If loss fails, the line says that the loss is not known.
 func inScope(parse func(string) (admin.Scope, error), loss func(context.Context, invocation, api.Directory) (string, error)) lossFunc {
-	return func(ctx context.Context, in invocation) ([]string, error) {
+	return func(ctx context.Context, in invocation) ([]prose.Text, error) {
 		scope, err := parse(in.args[0])
 		if err != nil {
 			return nil, err
@@ -149,16 +155,12 @@ func inScope(parse func(string) (admin.Scope, error), loss func(context.Context,
 			return nil, err
 		}
 
-		losses := make([]string, len(dirs))
+		losses := make([]prose.Text, len(dirs))
 		var asking errgroup.Group
 		asking.SetLimit(admin.ConcurrentCallsMax)
 		for i, d := range dirs {
 			asking.Go(func() error {
-				text, err := loss(ctx, in, d)
-				if err != nil {
-					text = unknownLoss(err)
-				}
-				losses[i] = text
+				losses[i] = orUnknown(loss(ctx, in, d))
 				return nil
 			})
 		}

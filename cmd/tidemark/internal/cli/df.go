@@ -5,13 +5,13 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
@@ -95,16 +95,16 @@ func fetchUsage(ctx context.Context, c *cli, s *admin.Client, only admin.Scope, 
 
 // incompleteUsage returns an error that names the nodes whose figures are missing, if there are any.
 func incompleteUsage(nodes []overview.NodeUsage) error {
-	var problems []string
+	var problems []prose.Text
 	for _, n := range nodes {
 		if n.Error != "" {
-			problems = append(problems, "node "+n.Node+": "+n.Error)
+			problems = append(problems, prose.Sprintf("node %s: %s", n.Node, n.Error))
 		}
 	}
 	if len(problems) == 0 {
 		return nil
 	}
-	return fault.New(fault.Timeout, "the figures are incomplete: %s", strings.Join(problems, "; "))
+	return fault.New(fault.Timeout, "the figures are incomplete: %s", prose.Join(problems, "; "))
 }
 
 // usageRows prints the tables of `df`: the free space of each node, what the nodes, pools and directories use, and the

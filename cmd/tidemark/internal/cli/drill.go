@@ -16,6 +16,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/guest"
 	"tidemark/internal/proto/api"
@@ -128,7 +129,7 @@ func operatorName() string {
 
 // saveDrillReport writes a report as HTML, and returns the file's name. If to is a folder, the file gets a dated name in it.
 func (c *cli) saveDrillReport(r drill.Report, to string) (file string, _ error) {
-	page, err := r.HTML(c.Redirect)
+	page, err := r.HTML(c.Render)
 	if err != nil {
 		return "", err
 	}
@@ -168,10 +169,10 @@ func drillReportRows(t *term.Table, r drill.Report) {
 			t.Message(g.Guest + " runs as " + g.Domain + " on " + g.Hypervisor)
 		}
 		if len(g.Omitted) > 0 {
-			t.Message(g.Guest + ": " + plan.LeftOut + strings.Join(g.Omitted, "; "))
+			t.Message(prose.Sprintf("%s: %s%s", g.Guest, plan.LeftOut, prose.Join(g.Omitted, "; ")))
 		}
 		for _, note := range g.Notes {
-			t.Message(g.Guest + ": " + note)
+			t.Message(prose.Sprintf("%s: %s", g.Guest, note))
 		}
 	}
 	for _, note := range r.Notes {

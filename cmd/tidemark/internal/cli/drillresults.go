@@ -10,6 +10,7 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/overview"
@@ -61,9 +62,11 @@ that 'tidemark drill list' shows. It needs an operator's key.`,
 }
 
 // drillCloneLosses is the [lossFunc] of `drill forget`.
-func drillCloneLosses(ctx context.Context, in invocation) ([]string, error) {
+func drillCloneLosses(ctx context.Context, in invocation) ([]prose.Text, error) {
 	known, err := in.site.PlanDrills(ctx, in.args[0])
-	return lists.Map(known.Clones, func(d api.Directory) string { return d.Name + ": what was written to this clone is lost" }), err
+	return lists.Map(known.Clones, func(d api.Directory) prose.Text {
+		return prose.Sprintf("%s: what was written to this clone is lost", d.Name)
+	}), err
 }
 
 // planDrillRows lists the last drill of each recovery plan, and then the cloned directories that those plans' drills

@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/recovery/failover"
 )
@@ -142,11 +143,11 @@ func (c *cli) moveConfig(goal failover.Goal, here *admin.Client, progress *term.
 			}
 			progress.Update(uint64(done), uint64(total))
 		},
-		Ask: func(site string, commands []string) {
+		Ask: func(site string, commands []prose.Text) {
 			progress.End()
 			c.Print("waiting for you to run this at site " + site + ":")
 			for _, command := range commands {
-				_, _ = fmt.Fprintln(c.Messages, "  "+c.Redirect(command)) // never wrapped, and best effort as all messages
+				_, _ = fmt.Fprintln(c.Messages, "  "+c.Render(command)) // never wrapped, and best effort as all messages
 			}
 			c.adviceNote() // discards the note: the first line has said where to run the commands
 		},
@@ -185,7 +186,7 @@ func (c *cli) move(ctx context.Context, m *failover.Move, dryRun bool, progress 
 // been refused. A refusal is returned as an error. result is what -o json prints, and the function more appends rows to
 // the table.
 func (c *cli) showIntended(plan failover.Plan, result any, more func(*term.Table)) error {
-	c.Warn(lists.Map(plan.Dangers, failover.Remark.String)...)
+	c.Warn(lists.Map(plan.Dangers, failover.Remark.Sentence)...)
 	err := c.Show(result, func(t *term.Table) {
 		for _, line := range planLines(plan) {
 			t.Message(line)
@@ -205,7 +206,7 @@ func (c *cli) confirmMove(ctx context.Context, plan failover.Plan) error {
 	for _, line := range planLines(plan) {
 		c.Infof("%s", line)
 	}
-	dangers := lists.Map(plan.Dangers, failover.Remark.String)
+	dangers := lists.Map(plan.Dangers, failover.Remark.Sentence)
 	if len(dangers) == 0 || !c.asks() {
 		c.Warn(dangers...)
 		return nil
@@ -213,15 +214,15 @@ func (c *cli) confirmMove(ctx context.Context, plan failover.Plan) error {
 	return c.confirm(ctx, "Go on?", dangers...)
 }
 
-func planLines(p failover.Plan) (lines []string) {
+func planLines(p failover.Plan) (lines []prose.Text) {
 	if len(p.Steps) > 0 {
-		lines = append(lines, fmt.Sprintf("plan to make site %s the primary of %s:", p.Site, p.Scope))
+		lines = append(lines, prose.Sprintf("plan to make site %s the primary of %s:", p.Site, p.Scope))
 	}
 	for _, step := range p.Steps {
-		lines = append(lines, "  "+step.String())
+		lines = append(lines, "  "+step.Sentence())
 	}
 	for _, note := range p.Notes {
-		lines = append(lines, "note: "+note.String())
+		lines = append(lines, "note: "+note.Sentence())
 	}
 	return lines
 }
@@ -281,7 +282,7 @@ func remarkRows(t *term.Table, title string, remarks failover.Remarks) {
 		t.Line(title)
 	}
 	for _, left := range remarks {
-		t.Message("- " + left.String())
+		t.Message("- " + left.Sentence())
 		for _, command := range left.Commands[:min(len(left.Commands), remarkCommandsShown)] {
 			t.Line("    " + command)
 		}

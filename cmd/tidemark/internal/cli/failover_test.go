@@ -9,8 +9,10 @@ import (
 
 	"tidemark/internal/admin"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/recovery/failover"
 )
 
@@ -74,8 +76,8 @@ func TestDirectoryThatIsLeftOutIsNamedAndFetched(t *testing.T) {
 func TestAskedCommandNeedsNoNoteAtTheEnd(t *testing.T) {
 	a := &advice{}
 	c := &cli{adviceNote: a.note}
-	c.Messages, c.Redirect = new(strings.Builder), func(text string) string { a.elsewhere = []string{"west"}; return text }
-	c.moveConfig(failover.Goal{}, nil, c.Progress()).Ask("west", []string{"tidemark --only-at west mirror demote vms"})
+	c.Messages, c.Redirect = new(strings.Builder), func(text prose.Text) string { a.elsewhere = []string{"west"}; return text.String() }
+	c.moveConfig(failover.Goal{}, nil, c.Progress()).Ask("west", []prose.Text{hints.Place{Site: "west"}.Command("mirror", "demote", "vms")})
 	if note := a.note(); note != "" {
 		t.Error(note)
 	}

@@ -19,6 +19,7 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/device"
 	"tidemark/internal/guest"
@@ -163,7 +164,7 @@ func (c *cli) showStarted(started guest.Started, o guest.StartOptions) error {
 			guest.Started
 			XML string `json:"xml"`
 		}{Started: started, XML: started.XML}
-		return c.ShowVerbatim(withXML, func(*term.Table) {})
+		return c.Show(withXML, func(*term.Table) {})
 	case o.Draft:
 		_, err := fmt.Fprintln(c.Out, strings.TrimSpace(started.XML))
 		return err
@@ -262,12 +263,12 @@ started, while a site that may have replaced it does not follow it.`,
 
 // warnOfGuest prints the warnings about one guest: failure, unless that is empty, and the guest's unprotected disks.
 // Those disks are not in the guest's directory, so the guest would start without them at another host.
-func (c *cli) warnOfGuest(domain, directory, failure string, unprotected []string) {
+func (c *cli) warnOfGuest(domain, directory string, failure prose.Text, unprotected []string) {
 	if failure != "" {
-		c.Warn(directory + ": " + strings.TrimPrefix(failure, directory+": "))
+		c.Warn(prose.Sprintf("%s: %s", directory, failure.TrimPrefix(directory+": ")))
 	}
 	if len(unprotected) > 0 {
-		c.Warn(fmt.Sprintf("%s would start elsewhere without %s: run `%s` at its host, with --skip if that is meant",
+		c.Warn(prose.Sprintf("%s would start elsewhere without %s: run `%s` at its host, with --skip if that is meant",
 			domain, strings.Join(unprotected, ", "), hints.Command("guest", "protect", domain, directory)))
 	}
 }
@@ -328,7 +329,7 @@ func (c *cli) listExposed(ctx context.Context, flags guestFlags) error {
 	if err != nil {
 		return err
 	}
-	return c.ShowVerbatim(term.List(names), func(t *term.Table) {
+	return c.Show(term.List(names), func(t *term.Table) {
 		for _, name := range names {
 			t.Line(name)
 		}
@@ -362,7 +363,7 @@ func guestRows(t *term.Table, all []guest.Summary) {
 	for _, host := range slices.Sorted(maps.Keys(exposed)) {
 		t.Gap()
 		t.Message("exposed to I/O errors at a restart of the gateway: " + strings.Join(exposed[host], ", "))
-		t.Line("at host " + host + ", end that with: " + hints.Reload(exposed[host]...).String())
+		t.Line(prose.Sprintf("at host %s, end that with: %s", host, hints.Reload(exposed[host]...).Text()))
 	}
 }
 

@@ -112,7 +112,7 @@ func (c *cli) movingDisks(
 		if err != nil {
 			return err
 		}
-		return c.ShowVerbatim(result, func(t *term.Table) { movedRows(t, result, done) })
+		return c.Show(result, func(t *term.Table) { movedRows(t, result, done) })
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/guest"
 )
@@ -81,7 +82,7 @@ func (c *cli) reloadEach(ctx context.Context, names []string, reload func(name s
 		}
 		failures = append(failures, err)
 		if len(names) > 1 {
-			c.Warn(err.Error())
+			c.Warn(prose.Of(err))
 		}
 	}
 

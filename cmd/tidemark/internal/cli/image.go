@@ -264,7 +264,7 @@ func newImageMeta(c *cli) *cobra.Command {
 				for _, key := range slices.Sorted(maps.Keys(all)) {
 					pairs = append(pairs, metadata{key, all[key]})
 				}
-				return c.ShowVerbatim(pairs, func(t *term.Table) { metadataRows(t, pairs...) })
+				return c.Show(pairs, func(t *term.Table) { metadataRows(t, pairs...) })
 			}),
 		},
 		&cobra.Command{
@@ -302,7 +302,7 @@ func checkKey(key string) error {
 
 func (c *cli) showMetadata(key, value string) error {
 	one := metadata{key, value}
-	return c.ShowVerbatim(one, func(t *term.Table) { metadataRows(t, one) })
+	return c.Show(one, func(t *term.Table) { metadataRows(t, one) })
 }
 
 func metadataRows(t *term.Table, pairs ...metadata) {

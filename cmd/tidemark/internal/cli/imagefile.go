@@ -84,7 +84,7 @@ With "-", standard output has the disk and nothing else.
 			if err != nil || diskfile.IsStdout(args[1], c.Out) {
 				return err
 			}
-			return c.ShowVerbatim(done, func(t *term.Table) {
+			return c.Show(done, func(t *term.Table) {
 				t.Row("IMAGE", "SIZE", "FILE")
 				t.Row(done.Image, quantity.Size(done.Size), done.File)
 			})

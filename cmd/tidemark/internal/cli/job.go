@@ -17,6 +17,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
@@ -266,7 +267,7 @@ func showJob(c *cli, job api.Job) error {
 		if job.Ended != 0 {
 			ended = job.Ended.Time().Format(time.RFC3339)
 		}
-		for _, row := range [][2]string{
+		for _, row := range [][2]any{
 			{"job of", job.Name},
 			{"id", job.ID},
 			{"type", string(job.Type)},
@@ -287,8 +288,8 @@ func showJob(c *cli, job api.Job) error {
 			{"created", job.Created.Time().Format(time.RFC3339)},
 			{"ended", ended},
 		} {
-			if row[1] != "" {
-				t.Row(row[0]+":", row[1])
+			if value := prose.Of(row[1]); value != "" {
+				t.Row(fmt.Sprint(row[0], ":"), value)
 			}
 		}
 	})
@@ -431,7 +432,7 @@ func isTransient(err error) bool {
 
 // stillRunningError wraps the reason why the wait has ended, and adds that the job continues.
 func stillRunningError(job api.Job, why error) error {
-	return fmt.Errorf("%w; %s goes on: see `%s`", why, jobTitle(job), hints.Command("job", "info", job.Name))
+	return prose.Errorf("%w; %s goes on: see `%s`", why, jobTitle(job), hints.Command("job", "info", job.Name))
 }
 
 // jobError returns the error that made a job fail or pause, or nil.

@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
@@ -26,7 +27,7 @@ func TestWaitingForAJob(t *testing.T) {
 	t.Parallel()
 	site := sitetest.Start(t, "east")
 	job := func(state events.JobState, ending events.JobEnding, failure string) jobAnswer {
-		j := api.Job{ID: "1.1", Name: "vms/a/disk", Type: events.JobFlatten, State: state, Ending: ending, Error: failure}
+		j := api.Job{ID: "1.1", Name: "vms/a/disk", Type: events.JobFlatten, State: state, Ending: ending, Error: prose.Plain(failure)}
 		if failure != "" {
 			j.Code = fault.NoSpace
 		}

@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
@@ -108,7 +109,7 @@ func heldBackLoss(d api.Directory, status api.Status) string {
 
 // peerLosses returns the warning that `mirror peer remove` shows before it asks for confirmation. There is a warning
 // only if the peer that is to be removed does not answer.
-func peerLosses(ctx context.Context, in invocation) ([]string, error) {
+func peerLosses(ctx context.Context, in invocation) ([]prose.Text, error) {
 	pool, err := admin.ParsePool(in.args[0])
 	if err != nil {
 		return nil, err
@@ -126,15 +127,15 @@ func peerLosses(ctx context.Context, in invocation) ([]string, error) {
 	if !slices.ContainsFunc(offered.Directories, isSilent) {
 		return nil, err
 	}
-	return []string{"site " + peer.Site + " does not answer. Once removed, it cannot learn of a fail-over: if it returns, it takes writes " +
-		"wherever it was primary, and `failback` does not work. Remove it only if it is gone for good"}, nil
+	return []prose.Text{prose.Sprintf("site %s does not answer. Once removed, it cannot learn of a fail-over: if it returns, it takes writes "+
+		"wherever it was primary, and `failback` does not work. Remove it only if it is gone for good", peer.Site)}, nil
 }
 
 // replicaLosses returns what `mirror remove` would delete, for the question that asks for confirmation. With --ended,
 // the command deletes replicas whose primary has removed the directory. With --force, it deletes the copies that were
 // kept when their replicas were removed, if there are any. Otherwise it deletes the one named replica, or nothing if
 // the argument is a tree.
-func replicaLosses(ctx context.Context, in invocation) ([]string, error) {
+func replicaLosses(ctx context.Context, in invocation) ([]prose.Text, error) {
 	name, tree, err := parseTree(in.args[0], in.has("all"))
 	if err != nil {
 		return nil, err
@@ -195,14 +196,14 @@ func contentsText(c *api.Contents) string {
 
 // keptLosses returns a warning for each kept copy in a scope, for a command that would delete those copies. The site
 // keeps the copy of a replica that was removed while its primary did not answer, because it may be the last copy.
-func keptLosses(ctx context.Context, in invocation, scope admin.Scope) ([]string, error) {
+func keptLosses(ctx context.Context, in invocation, scope admin.Scope) ([]prose.Text, error) {
 	kept, err := in.site.RemovedReplicas(ctx, scope)
-	return lists.Map(kept, func(d api.Directory) string {
-		return d.Name + ": the copy that was kept because its primary did not answer is deleted, and may be the last one"
+	return lists.Map(kept, func(d api.Directory) prose.Text {
+		return prose.Sprintf("%s: the copy that was kept because its primary did not answer is deleted, and may be the last one", d.Name)
 	}), err
 }
 
-func poolLosses(ctx context.Context, in invocation) ([]string, error) {
+func poolLosses(ctx context.Context, in invocation) ([]prose.Text, error) {
 	scope, err := admin.ParsePoolScope(in.args[0])
 	if err != nil {
 		return nil, err
@@ -348,7 +349,7 @@ func (in invocation) image(ctx context.Context) (api.Image, error) {
 // imageLoss returns the warning that `image remove` shows before it asks for confirmation. It returns no warning if
 // only one of an image's several names is removed. A conflict image, which keeps writes that were refused or that a
 // resync gave up, gets a warning of its own.
-func imageLoss(ctx context.Context, in invocation) ([]string, error) {
+func imageLoss(ctx context.Context, in invocation) ([]prose.Text, error) {
 	if in.has("conflicts") { // removeConflicts asks by itself, with the list of images
 		return nil, nil
 	}
@@ -357,7 +358,7 @@ func imageLoss(ctx context.Context, in invocation) ([]string, error) {
 	mayBeConflictAtStandby := err != nil && strings.Contains(in.args[0], ".conflict-")
 	switch {
 	case image.ConflictOf != "" || mayBeConflictAtStandby:
-		return []string{in.args[0] + ": a conflict image has writes that exist nowhere else"}, nil
+		return []prose.Text{prose.Sprintf("%s: a conflict image has writes that exist nowhere else", in.args[0])}, nil
 	case err != nil:
 		return nil, err
 	case len(image.Names) > 1: // only a name is removed
@@ -368,19 +369,21 @@ func imageLoss(ctx context.Context, in invocation) ([]string, error) {
 	if in.has("with-snapshots") {
 		loss += ", with all its snapshots"
 	}
-	return []string{loss}, nil
+	return []prose.Text{prose.Plain(loss)}, nil
 }
 
 // shrinkLoss says how much `image resize` cuts off, if the new size is smaller.
-func shrinkLoss(ctx context.Context, in invocation) ([]string, error) {
+func shrinkLoss(ctx context.Context, in invocation) ([]prose.Text, error) {
 	image, err := in.image(ctx)
 	size, _ := in.flags.Lookup("size").Value.(*flagvalue.Size)
 	if size == nil || *size == 0 || uint64(*size) >= image.Size {
 		return nil, err
 	}
-	return []string{fmt.Sprintf("%s: its last %s are deleted at every site", image.Name, quantity.Size(image.Size-uint64(*size)))}, nil
+	return []prose.Text{prose.Sprintf("%s: its last %s are deleted at every site", image.Name, quantity.Size(image.Size-uint64(*size)))}, nil
 }
 
-func backupLosses(_ context.Context, in invocation) ([]string, error) {
-	return lists.Map(in.args, func(id string) string { return "backup " + id + ": the data that only it has are deleted" }), nil
+func backupLosses(_ context.Context, in invocation) ([]prose.Text, error) {
+	return lists.Map(in.args, func(id string) prose.Text {
+		return prose.Sprintf("backup %s: the data that only it has are deleted", id)
+	}), nil
 }

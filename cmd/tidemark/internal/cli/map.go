@@ -99,7 +99,7 @@ It uses the kernel's NBD client, or else a loop device on FUSE. A process named
 			case d.State == device.Failed || d.State == device.Dead:
 				return fault.New(fault.Busy, "%s is mapped as %s, which returns errors (%s): unmap it first", d.Image, d.Path, d.Reason)
 			}
-			return c.ShowVerbatim(d, func(t *term.Table) { t.Line(d.Path) })
+			return c.Show(d, func(t *term.Table) { t.Line(d.Path) })
 		}),
 	}
 	flags.register(cmd, "gateway", "state", "links", "driver", "socket")

@@ -12,6 +12,7 @@ import (
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/daemon/streamrepair"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/stream/natsd"
@@ -19,9 +20,9 @@ import (
 
 // repairResult is the output of `mend`.
 type repairResult struct {
-	Restored []string `json:"restored"`
-	Lost     []string `json:"lost"`
-	Done     bool     `json:"done"`
+	Restored []string     `json:"restored"`
+	Lost     []prose.Text `json:"lost"`
+	Done     bool         `json:"done"`
 }
 
 func newMend(c *cli) *cobra.Command {

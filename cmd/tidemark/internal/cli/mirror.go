@@ -16,6 +16,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -81,7 +82,7 @@ may be added before its source exists: the command warns, and the replica waits.
 			kept, _ := s.RemovedReplicas(ctx, admin.Scope{DirectoryName: name})
 			needsSource := len(kept) == 0
 			onlyPoolNamed := !strings.Contains(args[0], "/")
-			var warnings []string
+			var warnings []prose.Text
 			if onlyPoolNamed && needsSource {
 				if warnings, err = c.checkRootSource(ctx, s, name); err != nil {
 					return err
@@ -116,7 +117,7 @@ func explainNamesake(ctx context.Context, s *admin.Client, r api.Track, refusal 
 	copies, _ := api.MirrorPeers.Call(ctx, s, r.DirectoryName) // after an error, the refusal just gets no advice
 	for _, peer := range copies {
 		if peer.Other && (r.From == "" || r.From == peer.Site) {
-			return fmt.Errorf("%w, and site %s has an unrelated directory of that name, so neither can follow the other. To keep both, free the name at one site: "+
+			return prose.Errorf("%w, and site %s has an unrelated directory of that name, so neither can follow the other. To keep both, free the name at one site: "+
 				"stop the guests there, clone a new snapshot of each image into another directory, and remove the old images and their directory. Then add the replica there. "+
 				"To follow that one instead, which turns the images here into conflict images: `%s`. To keep the one here, run that command there with this site's name",
 				refusal, peer.Site, hints.FollowNamesake(r.DirectoryName, peer.Site))
@@ -163,7 +164,7 @@ func (c *cli) unfollowTree(ctx context.Context, s *admin.Client, at events.Direc
 		return err
 	}
 	if tree.Copies > 0 {
-		c.Infof("what is created there is no longer followed; the copies that are there follow on: `tidemark mirror remove POOL/DIR` removes one")
+		c.Infof("what is created there is no longer followed; the copies that are there follow on: `%s` removes one", hints.Command("mirror", "remove", "POOL/DIR"))
 	}
 	return c.Show(tree, func(t *term.Table) { treeRows(t, tree) })
 }
@@ -213,7 +214,7 @@ func followersOf(d api.AvailableDirectory) string {
 
 // localStateText returns the cell of the column HERE in `mirror available`, which says whether this site follows a
 // peer's directory, or why not. If d has an error, it describes a peer that did not answer, and not a directory.
-func localStateText(d api.AvailableDirectory) string {
+func localStateText(d api.AvailableDirectory) prose.Text {
 	switch {
 	case d.Error != "":
 		return "its directories are not known: " + d.Error
@@ -290,9 +291,9 @@ func stateRows(t *term.Table, states []overview.Mirror) {
 }
 
 // remark returns the error or description to show next to a directory's state.
-func remark(m overview.Mirror) string {
+func remark(m overview.Mirror) prose.Text {
 	if m.Role == events.Master { // a primary's description only repeats its state
-		return cmp.Or(m.Error, m.SynchronyRemark(), m.ReplicaRemark())
+		return cmp.Or(m.Error, prose.Plain(m.SynchronyRemark()), prose.Plain(m.ReplicaRemark()))
 	}
 	return cmp.Or(m.Error, m.Description)
 }
@@ -319,7 +320,7 @@ func newMirrorSet(c *cli) *cobra.Command {
 	synchronous := newSynchronousFlags(cmd)
 	cmd.RunE = c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
 		if *alsoNew && c.member == nil { // the argument names a single directory, not a tree
-			return fault.New(fault.Usage, "--also-new is for a pool or a tree: write %s", hints.Words(api.TreeName(name)))
+			return fault.New(fault.Usage, "--also-new is for a pool or a tree: write %s", prose.Words(api.TreeName(name)))
 		}
 		request := requestedSettings(cmd.Flags(), name)
 		d, err := c.mirrorSet(ctx, s, request, synchronous)
@@ -557,7 +558,7 @@ func verifiedError(directory string, v api.Verified) error {
 	if left == 0 {
 		return nil
 	}
-	rest := fmt.Sprintf(", `%s` the rest", hints.Command("mirror", "resync", directory))
+	rest := prose.Sprintf(", `%s` the rest", hints.Command("mirror", "resync", directory))
 	damagedAtSource := func(m api.Mismatch) bool {
 		return !m.Repaired && (m.Damaged == api.DamagedSource || m.Damaged == api.DamagedBoth)
 	}

@@ -215,7 +215,7 @@ func TestSplitBrainIsShown(t *testing.T) {
 	m := overview.MirrorOf(api.Directory{Name: "vms/a", State: overview.Mapped}, api.Status{
 		Role: events.Master, State: "ready", Split: sampleSplit(),
 	})
-	if m.State != overview.SplitBrain || !strings.Contains(m.Error, "split brain with site west, diverged at 4097.3") {
+	if m.State != overview.SplitBrain || !strings.Contains(m.Error.String(), "split brain with site west, diverged at 4097.3") {
 		t.Errorf("%s: %s", m.State, m.Error)
 	}
 	if shown := (overview.Row{Mirror: m}).ShownState(); shown != overview.SplitBrain {

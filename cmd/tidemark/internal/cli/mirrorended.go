@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
@@ -64,10 +65,10 @@ func (c *cli) eachEnded(ctx context.Context, s *admin.Client, scope admin.Scope,
 }
 
 // endedLosses says what `mirror remove --ended` deletes.
-func endedLosses(ctx context.Context, in invocation, scope admin.Scope) (losses []string, _ error) {
+func endedLosses(ctx context.Context, in invocation, scope admin.Scope) (losses []prose.Text, _ error) {
 	all, err := endedIn(ctx, in.site, scope)
 	for _, d := range all {
-		losses = append(losses, d.Name+": "+overview.EndText(*d.Ended)+", so this may be its last copy")
+		losses = append(losses, prose.Sprintf("%s: %s, so this may be its last copy", d.Name, overview.EndText(*d.Ended)))
 	}
 	return losses, err
 }

@@ -2,13 +2,13 @@ package cli
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 )
@@ -46,7 +46,7 @@ func lookAtPeers(ctx context.Context, s *admin.Client, name events.DirectoryName
 // checkRootSource guards against a likely mistake: `mirror add POOL` adds only the pool's root directory, but the user
 // may mean the whole pool. It returns an error if all peers answer, and have other directories but no root directory.
 // In the other doubtful cases it only returns a warning, because a script may add a replica before its source exists.
-func (c *cli) checkRootSource(ctx context.Context, s *admin.Client, root events.DirectoryName) (warnings []string, _ error) {
+func (c *cli) checkRootSource(ctx context.Context, s *admin.Client, root events.DirectoryName) (warnings []prose.Text, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout/2)
 	defer cancel()
 	if _, err := s.Resolve(ctx, root); fault.CodeOf(err) != fault.NotFound {
@@ -57,16 +57,16 @@ func (c *cli) checkRootSource(ctx context.Context, s *admin.Client, root events.
 	case offer.exists && offer.below == 0:
 		return nil, nil
 	case offer.exists:
-		return []string{fmt.Sprintf("%s alone is only the pool's root directory; %s", root.Pool, whole)}, nil
+		return []prose.Text{prose.Sprintf("%s alone is only the pool's root directory; %s", root.Pool, whole)}, nil
 	case offer.silent || offer.below == 0:
-		return []string{fmt.Sprintf("nothing is mirrored yet: %s alone is the pool's root directory, which no peer is known to have; %s", root.Pool, whole)}, nil
+		return []prose.Text{prose.Sprintf("nothing is mirrored yet: %s alone is the pool's root directory, which no peer is known to have; %s", root.Pool, whole)}, nil
 	}
 	return nil, fault.New(fault.NotFound, "%s alone is the pool's root directory, which no peer has: %s; to wait for a root directory, write %s",
 		root.Pool, whole, root)
 }
 
 // sourceWarnings returns a warning if all peers answer, and none has the directory of a new replica.
-func sourceWarnings(ctx context.Context, s *admin.Client, name events.DirectoryName) []string {
+func sourceWarnings(ctx context.Context, s *admin.Client, name events.DirectoryName) []prose.Text {
 	ctx, cancel := context.WithTimeout(ctx, sourceTimeout)
 	defer cancel()
 	copies, err := api.MirrorPeers.Call(ctx, s, name)
@@ -76,7 +76,7 @@ func sourceWarnings(ctx context.Context, s *admin.Client, name events.DirectoryN
 	}
 	next := "`" + hints.Command("mirror", "available", name.Pool) + "` lists what they have"
 	if below := lookAtPeers(ctx, s, name).below; below > 0 {
-		next = fmt.Sprintf("`%s` mirrors the %s below it", hints.Command("mirror", "add", api.TreeName(name)), directoriesText(below))
+		next = prose.Sprintf("`%s` mirrors the %s below it", hints.Command("mirror", "add", api.TreeName(name)), directoriesText(below))
 	}
-	return []string{fmt.Sprintf("nothing is mirrored yet: the peers have no directory %s, so the replica waits for one; %s", name, next)}
+	return []prose.Text{prose.Sprintf("nothing is mirrored yet: the peers have no directory %s, so the replica waits for one; %s", name, next)}
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -16,6 +15,7 @@ import (
 	"tidemark/internal/auth/invite"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/fileio"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/api"
@@ -169,7 +169,7 @@ func attentionRows(t *term.Table, warnings []overview.Warning) {
 		t.Gap()
 	}
 	for _, w := range warnings {
-		t.Message(strings.Join([]string{"ATTENTION", w.What, w.Message, w.Do}, "  "))
+		t.Message(prose.Join([]prose.Text{"ATTENTION", prose.Plain(w.What), w.Message, w.Do}, "  "))
 	}
 }
 

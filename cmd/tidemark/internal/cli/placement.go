@@ -16,6 +16,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -47,7 +48,7 @@ func (c *cli) showDirmap(ctx context.Context, s *admin.Client, d api.Directory) 
 // how to delete it.
 func dirmapRows(t *term.Table, d api.Directory) {
 	t.Row("DIRECTORY", "ROLE", "NODE", "STATE", "EPOCH", "DELAY", "TARGET RPO", "LIMIT", "SINCE", "REASON")
-	reason := cmp.Or(d.Reason, d.Error, overview.SettingsText(d))
+	reason := cmp.Or(prose.Plain(d.Reason), d.Error, overview.SettingsText(d))
 	t.Row(d.Name, d.Role, d.MappedTo, overview.MappingName(d.State), d.Epoch,
 		settingText(d.Delay), settingText(d.TargetRPO), limitRateText(d.Following), unixTimeText(d.LastShuffled), reason)
 	for _, old := range d.OldCopies {
@@ -56,7 +57,7 @@ func dirmapRows(t *term.Table, d api.Directory) {
 			state += ", node is gone"
 		}
 		discard := hints.Command("mirror", "discard", d.Name, "--node", old.Node)
-		remark := fmt.Sprintf("%s; %s", sizeOfCopy(old), cmp.Or(old.Needed, "`"+discard+"` deletes it"))
+		remark := prose.Sprintf("%s; %s", sizeOfCopy(old), cmp.Or(old.Needed, "`"+discard+"` deletes it"))
 		t.Row(d.Name, "", old.Node, state, "", "", "", "", unixTimeText(old.Since), remark)
 	}
 }

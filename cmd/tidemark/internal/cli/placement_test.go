@@ -12,6 +12,7 @@ import (
 	"tidemark/cmd/tidemark/internal/contexts"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
@@ -69,7 +70,7 @@ func TestResumeIsSaidToItsSite(t *testing.T) {
 	var out bytes.Buffer
 	c := &cli{Out: &out}
 	c.site.chosen = &contexts.Context{URLs: []string{"nats://west"}}
-	c.Redirect = func(text string) string { return (&advice{cli: c, root: newRoot(&cli{})}).redirect(t.Context(), text) }
+	c.Redirect = func(text prose.Text) string { return (&advice{cli: c}).redirect(t.Context(), text) }
 	d := api.Directory{Name: "vms/a", Role: events.Slave, Paused: true}
 	if err := c.Show(d, func(rows *term.Table) { dirmapRows(rows, d) }); err != nil {
 		t.Fatal(err)
@@ -198,14 +199,14 @@ func TestNodeCannotBegin(t *testing.T) {
 	west.run(t, "", "mirror", "add", "vms/a")
 	sitetest.Eventually(t, "the map says why", func() bool {
 		d := west.directory(t, "vms/a")
-		return d.State == "mapping" && strings.Contains(d.Error, "replicas")
+		return d.State == "mapping" && strings.Contains(d.Error.String(), "replicas")
 	})
 	if out := west.run(t, "", "status"); !strings.Contains(out, "ATTENTION  vms/a") {
 		t.Errorf("nothing of it in the site's status: %s", out)
 	}
 	// What may be left of a copy cannot be removed either: that is said, and goes on.
 	west.run(t, "", "mirror", "remove", "vms/a")
-	if d := west.directory(t, "vms/a"); d.State != "unmapping" || !strings.Contains(d.Error, "replicas") {
+	if d := west.directory(t, "vms/a"); d.State != "unmapping" || !strings.Contains(d.Error.String(), "replicas") {
 		t.Errorf("its copy cannot be removed: %+v", d)
 	}
 	if code, _, messages := west.try(t, "", "mirror", "add", "vms/a"); code != 5 || !strings.Contains(messages, "being removed") {

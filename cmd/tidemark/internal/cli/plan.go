@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/guest"
 	"tidemark/internal/proto/api"
@@ -169,7 +170,7 @@ func (c *cli) moveGuests(
 			readinessRows(t, ready, intended.Err != nil)
 		})
 	}
-	c.Warn(lists.Map(append(ready.Problems, ready.Warnings...), failover.Remark.String)...)
+	c.Warn(lists.Map(append(ready.Problems, ready.Warnings...), failover.Remark.Sentence)...)
 	if err := c.confirmMove(ctx, intended); err != nil {
 		return err
 	}
@@ -192,7 +193,7 @@ func (c *cli) moveGuests(
 		page.Version = server.Version().Version
 		page.Moment = f.at.String()
 		if _, err := c.saveDrillReport(page, f.report); err != nil { // the exit code is about the guests
-			c.Warn("the report cannot be written: " + err.Error())
+			c.Warn(prose.Sprintf("the report cannot be written: %s", err))
 		}
 	}
 	return cmp.Or(failure, err)

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"tidemark/cmd/tidemark/internal/contexts"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/recovery/plan"
@@ -91,7 +92,7 @@ func (c *cli) offerPlans(ctx context.Context, s siteStatus) {
 
 	redirect := c.Redirect
 	fileFor := func(scope string) string { return plan.FileFor(plans, scope) }
-	c.Redirect = func(text string) string { return redirect(hints.WithPlan(text, fileFor)) }
+	c.Redirect = func(text prose.Text) string { return redirect(hints.WithPlan(text, fileFor)) }
 
 	for _, p := range plans {
 		lastDrillFailed := func(d api.PlanDrills) bool { return d.Plan == p.Name && d.Last != nil && !d.Last.Passed }

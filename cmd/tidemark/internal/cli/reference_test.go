@@ -59,7 +59,7 @@ func (m *markdown) help(text string) {
 		if strings.Contains("\n"+paragraph, "\n ") || strings.Contains("\n"+paragraph, "\n\t") {
 			m.code("text", strings.Trim(paragraph, "\n"))
 		} else {
-			m.add(prose(strings.TrimPrefix(paragraph, "#### ")))
+			m.add(paragraphs(strings.TrimPrefix(paragraph, "#### ")))
 		}
 	}
 }
@@ -75,8 +75,8 @@ func (m *markdown) table(rows ...[]string) {
 	m.add(strings.Join(lines, "\n"))
 }
 
-// prose keeps Markdown from reading plain text as markup.
-func prose(text string) string {
+// paragraphs keeps Markdown from reading plain text as markup.
+func paragraphs(text string) string {
 	return strings.NewReplacer("<", `\<`, "*", `\*`, "|", `\|`, "$", `\$`).Replace(text)
 }
 
@@ -120,7 +120,7 @@ func (m *markdown) command(cmd *cobra.Command) {
 	if !cmd.Parent().HasParent() {
 		level = "###"
 	}
-	m.add(level+" "+cmd.CommandPath(), prose(cmd.Short)+".")
+	m.add(level+" "+cmd.CommandPath(), paragraphs(cmd.Short)+".")
 	if !isGroup(cmd) {
 		m.code("text", cmd.UseLine())
 	}
@@ -133,7 +133,7 @@ func (m *markdown) command(cmd *cobra.Command) {
 	subs := [][]string{{"Command", "Purpose"}}
 	for _, sub := range cmd.Commands() {
 		if !sub.Hidden {
-			subs = append(subs, []string{linkTo(sub), prose(sub.Short)})
+			subs = append(subs, []string{linkTo(sub), paragraphs(sub.Short)})
 		}
 	}
 	if len(subs) > 1 {
@@ -171,7 +171,7 @@ func flagCells(f *pflag.Flag) []string {
 	} else {
 		value = "`" + value + "`"
 	}
-	return []string{"`" + strings.ReplaceAll(form, "|", `\|`) + "`", value, prose(meaning)}
+	return []string{"`" + strings.ReplaceAll(form, "|", `\|`) + "`", value, paragraphs(meaning)}
 }
 
 func settingsPage() string {

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -33,7 +34,7 @@ type roleChange struct {
 	Code fault.Code  `json:"code,omitempty"`
 	Lost *admin.Loss `json:"lost,omitempty"` // by a forced promotion
 	// Notes are remarks for the operator.
-	Notes []string `json:"notes,omitempty"`
+	Notes []prose.Text `json:"notes,omitempty"`
 
 	noSuccessor bool // no other site can promote the demoted directory
 }
@@ -93,7 +94,7 @@ directory, which holds the images named POOL/IMAGE. POOL/TREE/... is a tree.
 			if err != nil {
 				notes = nil
 			}
-			return roleChange{Directory: d, Lost: lost, Notes: notes}, err
+			return roleChange{Directory: d, Lost: lost, Notes: lists.Map(notes, prose.Plain)}, err
 		},
 		notes: localImageNotes,
 	})
@@ -163,7 +164,7 @@ func (c *cli) changeTreeRoles(ctx context.Context, s *admin.Client, v *roleComma
 			if err != nil {
 				change.Directory = d
 				change.Code = fault.CodeOf(err)
-				change.Error = term.OneLine(err.Error())
+				change.Error = term.OneLine(prose.Of(err))
 			}
 			changes[i] = change
 			errs[i] = err
@@ -218,13 +219,13 @@ func withoutSuccessor(scope admin.Scope, changes []roleChange) []string {
 		return nil
 	}
 	return []string{fmt.Sprintf("PRIMARY NOWHERE, and no other site has a replica to promote: %s. Run `%s` at the site that is to take over: it copies them first",
-		overview.Some(names, leftOutShown), hints.Words("failover", scope.String()))}
+		overview.Some(names, leftOutShown), prose.Words("failover", scope.String()))}
 }
 
 // notPromoted returns warnings about the directories in a scope that are still not primary here after `mirror promote`,
 // because this site has no replica of them or because no site is their primary. here lists this site's directories, and
 // peers lists those of the other sites. complete is false if the other sites' directories could not be listed.
-func notPromoted(scope admin.Scope, here []api.Directory, peers api.Available, complete bool) (warnings []string) {
+func notPromoted(scope admin.Scope, here []api.Directory, peers api.Available, complete bool) (warnings []prose.Text) {
 	bySite := map[string][]string{} // by their primary site, or "" for none
 	for _, row := range peers.Directories {
 		if row.Directory == "" { // the row is about a peer that does not answer
@@ -245,7 +246,7 @@ func notPromoted(scope admin.Scope, here []api.Directory, peers api.Available, c
 		if site == "" {
 			state = "PRIMARY NOWHERE"
 		}
-		warnings = append(warnings, fmt.Sprintf("%s: %s. `%s` moves what is left",
+		warnings = append(warnings, prose.Sprintf("%s: %s. `%s` moves what is left",
 			state, overview.Some(bySite[site], leftOutShown), hints.Command("failover", scope.String())))
 	}
 	if !complete {
@@ -258,7 +259,7 @@ func notPromoted(scope admin.Scope, here []api.Directory, peers api.Available, c
 func (c *cli) changeRole(ctx context.Context, s *admin.Client, v *roleCommand, name events.DirectoryName) (roleChange, error) {
 	change, err := v.change(ctx, s, name)
 	if err == nil && v.notes != nil {
-		change.Notes = append(change.Notes, v.notes(ctx, s, change.Directory)...)
+		change.Notes = append(change.Notes, lists.Map(v.notes(ctx, s, change.Directory), prose.Plain)...)
 	}
 	for _, note := range change.Notes {
 		c.Infof("note: %s: %s", name, note)
@@ -323,7 +324,7 @@ the pool's root directory, which holds the images named POOL/IMAGE. POOL/TREE/..
 			var impact admin.Impact
 			if d, err := s.Resolve(ctx, name); err == nil && d.Role == events.Master {
 				impact = s.DemotionImpact(ctx, d)
-				impact.Notes = append(impact.Notes, localImageNotes(ctx, s, d)...)
+				impact.Notes = append(impact.Notes, lists.Map(localImageNotes(ctx, s, d), prose.Plain)...)
 			}
 			d, err := api.MirrorDemote.Call(ctx, s, name)
 			if err != nil {

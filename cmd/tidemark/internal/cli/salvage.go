@@ -74,7 +74,7 @@ reads the data of an image, and checks their checksums.`,
 			}
 		}
 
-		err = c.ShowVerbatim(copies, func(t *term.Table) {
+		err = c.Show(copies, func(t *term.Table) {
 			t.Row("IMAGE", "SIZE", "ROLE", "POSITION", "AS OF", "COPY")
 			for _, row := range rows {
 				t.Row(row...)
@@ -119,7 +119,7 @@ If the file may be wrong or old, the command keeps it, says why, and exits with 
 			return err
 		}
 
-		if err := c.ShowVerbatim(done, func(t *term.Table) { salvagedRows(t, done) }); err != nil {
+		if err := c.Show(done, func(t *term.Table) { salvagedRows(t, done) }); err != nil {
 			return err
 		}
 		if len(done.Problems) == 0 {

@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
@@ -366,9 +367,9 @@ func createTreeSchedule(ctx context.Context, c *cli, s *admin.Client, tree admin
 			result.Held = append(result.Held, a.Reply.Held...)
 			result.RemovedBackups = append(result.RemovedBackups, a.Reply.RemovedBackups...)
 			if a.Err != nil {
-				c.Warn(a.Err.Error())
+				c.Warn(prose.Of(a.Err))
 			} else if a.Reply.Error != "" {
-				c.Warn(a.Directory.Name + ": " + a.Reply.Error)
+				c.Warn(prose.Sprintf("%s: %s", a.Directory.Name, a.Reply.Error))
 			}
 		}
 	} else {
@@ -446,7 +447,7 @@ func showTreeRun(c *cli, answers []admin.Answer[api.ScheduleResult]) error {
 			results = append(results, a.Reply)
 			continue
 		}
-		c.Warn(a.Err.Error())
+		c.Warn(prose.Of(a.Err))
 		if fault.CodeOf(a.Err) != fault.NotFound {
 			failed = append(failed, a.Err)
 		}
@@ -454,7 +455,7 @@ func showTreeRun(c *cli, answers []admin.Answer[api.ScheduleResult]) error {
 	err := c.Show(term.List(results), func(t *term.Table) { scheduleRunRows(t, results...) })
 	if len(failed) > 0 {
 		return fault.New(fault.CodeOf(failed[0]), "it has failed in %d of %d directories; the first: %s",
-			len(failed), len(answers), failed[0].Error())
+			len(failed), len(answers), failed[0])
 	}
 	return err
 }
@@ -511,7 +512,7 @@ func scheduleRows(t *term.Table, all ...api.Schedule) {
 
 	for _, s := range all {
 		if s.Error != "" {
-			t.Message(fmt.Sprintf("schedule %s of %s fails: %s", s.Name, s.Directory, term.OneLine(s.Error)))
+			t.Message(prose.Sprintf("schedule %s of %s fails: %s", s.Name, s.Directory, term.OneLine(s.Error)))
 		}
 		if s.Unfrozen != "" {
 			t.Message(fmt.Sprintf("the last snapshot of schedule %s of %s is not frozen: %s", s.Name, s.Directory, term.OneLine(s.Unfrozen)))
@@ -521,10 +522,10 @@ func scheduleRows(t *term.Table, all ...api.Schedule) {
 			continue
 		}
 		if b.Error != "" {
-			t.Message(fmt.Sprintf("the backups of schedule %s of %s fail: %s", s.Name, s.Directory, term.OneLine(b.Error)))
+			t.Message(prose.Sprintf("the backups of schedule %s of %s fail: %s", s.Name, s.Directory, term.OneLine(b.Error)))
 		}
 		if b.Continuous != nil && b.Continuous.Error != "" {
-			t.Message(fmt.Sprintf("the continuous backup of schedule %s of %s lags or fails: %s",
+			t.Message(prose.Sprintf("the continuous backup of schedule %s of %s lags or fails: %s",
 				s.Name, s.Directory, term.OneLine(b.Continuous.Error)))
 		}
 		coverageLines(t, fmt.Sprintf("the backups of schedule %s of %s ", s.Name, s.Directory), b.BackupCoverage)

@@ -19,9 +19,9 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/overview"
 )
 
@@ -58,9 +58,9 @@ func (r *treeRun) chosen() []*treeMember {
 type treeMember struct {
 	api.Directory
 	run     *treeRun
-	implied string // a boolean flag that is set for this directory, or ""
-	atStake string // what a question says about it, or ""
-	skipped string // why the command does not apply to it, or ""
+	implied string     // a boolean flag that is set for this directory, or ""
+	atStake prose.Text // what a question says about it, or ""
+	skipped prose.Text // why the command does not apply to it, or ""
 	output  term.Record
 	err     error
 }
@@ -143,7 +143,7 @@ func (c *cli) explainBarePool(ctx context.Context, arg string, err error) error 
 		return err
 	}
 	snapshot := arg[len(pool):] // "@NAME", or empty
-	return fmt.Errorf("%w; for all directories of the pool, write %s", err, hints.Words(pool+"/..."+snapshot))
+	return fmt.Errorf("%w; for all directories of the pool, write %s", err, prose.Words(pool+"/..."+snapshot))
 }
 
 // adapt prepares the run of a command for m, one directory of the tree that the user has named. It returns args with
@@ -208,10 +208,7 @@ func (c *cli) confirmTree(ctx context.Context, r *treeRun, rule treeRule) error 
 		inParallel(chosen, admin.ConcurrentCallsMax, func(m *treeMember) {
 			ctx, cancel := context.WithTimeout(ctx, c.timeout)
 			defer cancel()
-			var err error
-			if m.atStake, err = rule.loss(ctx, invocation{site: r.site, flags: r.flags}, m.Directory); err != nil {
-				m.atStake = unknownLoss(err)
-			}
+			m.atStake = orUnknown(rule.loss(ctx, invocation{site: r.site, flags: r.flags}, m.Directory))
 		})
 	}
 
@@ -220,7 +217,7 @@ func (c *cli) confirmTree(ctx context.Context, r *treeRun, rule treeRule) error 
 		losses.add(m.Name, m.atStake)
 	}
 	names := overview.Some(lists.Map(chosen, func(m *treeMember) string { return m.Name }), questionNamesMax)
-	lines := append([]string{"This applies to " + names}, losses.lines("")...)
+	lines := append([]prose.Text{prose.Plain("This applies to " + names)}, losses.lines("")...)
 	return c.confirm(ctx, fmt.Sprintf(rule.question, directoriesText(len(chosen))), lines...)
 }
 
@@ -235,7 +232,7 @@ func (c *cli) chooseMembers(ctx context.Context, r *treeRun, rule treeRule) erro
 		return err
 	}
 	r.members = lists.Map(all, func(d api.Directory) *treeMember {
-		return &treeMember{Directory: d, run: r, skipped: rule.wrongRole(d)}
+		return &treeMember{Directory: d, run: r, skipped: prose.Plain(rule.wrongRole(d))}
 	})
 
 	if rule.plan != nil {
@@ -247,7 +244,7 @@ func (c *cli) chooseMembers(ctx context.Context, r *treeRun, rule treeRule) erro
 		inParallel(r.chosen(), admin.ConcurrentCallsMax, func(m *treeMember) {
 			ctx, cancel := context.WithTimeout(ctx, c.timeout)
 			defer cancel()
-			m.skipped = rule.skip(ctx, m)
+			m.skipped = prose.Plain(rule.skip(ctx, m))
 		})
 	}
 	return ctx.Err()

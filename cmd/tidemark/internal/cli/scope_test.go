@@ -14,6 +14,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
@@ -94,7 +95,7 @@ func TestATreeHasOneMoment(t *testing.T) {
 
 func TestWhatTheResyncOfATreeTouches(t *testing.T) {
 	replica := func(state, err string) overview.Mirror {
-		return overview.Mirror{Role: events.Slave, State: state, Error: err}
+		return overview.Mirror{Role: events.Slave, State: state, Error: prose.Plain(err)}
 	}
 	damaged, quarantined := replica(overview.Errored, "bad checksum"), replica(overview.Replaying, "")
 	damaged.Broken, quarantined.Quarantined = true, []api.Quarantine{{Image: "disk"}}

@@ -9,6 +9,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
@@ -28,9 +29,9 @@ const (
 type treeItem struct {
 	Directory string     `json:"directory"`
 	Outcome   string     `json:"outcome"`
-	Reason    string     `json:"reason,omitempty"` // why it was skipped
+	Reason    prose.Text `json:"reason,omitempty"` // why it was skipped
 	Code      fault.Code `json:"code,omitempty"`
-	Error     string     `json:"error,omitempty"`
+	Error     prose.Text `json:"error,omitempty"`
 	// Result is what the command prints for that directory alone. A failure may have one too.
 	Result any `json:"result,omitempty"`
 }
@@ -44,7 +45,7 @@ func (m *treeMember) item() treeItem {
 	case m.err != nil:
 		item.Outcome = outcomeFailed
 		item.Code = fault.CodeOf(m.err)
-		item.Error = term.OneLine(m.err.Error())
+		item.Error = term.OneLine(prose.Of(m.err))
 	}
 	return item
 }
@@ -70,7 +71,7 @@ func (c *cli) reportTree(r *treeRun, rule treeRule) error {
 	var notes, warnings, skips alikeMessages
 	for _, m := range r.members {
 		if mayLack && fault.CodeOf(m.err) == fault.NotFound {
-			m.skipped = term.OneLine(m.err.Error())
+			m.skipped = term.OneLine(prose.Of(m.err))
 		}
 		table.Add(rule.briefCells(m.output), m.Name, m.item().Outcome)
 		notes.add(m.Name, m.output.Notes...)
@@ -88,7 +89,9 @@ func (c *cli) reportTree(r *treeRun, rule treeRule) error {
 	c.Warn(warnings.lines("")...)
 
 	// A primary that a resync has skipped for lack of --keep counts as having the wrong role too.
-	hasRightRole := func(m *treeMember) bool { return rule.wrongRole(m.Directory) == "" && m.skipped != resyncNeedsKeep }
+	hasRightRole := func(m *treeMember) bool {
+		return rule.wrongRole(m.Directory) == "" && m.skipped != resyncNeedsKeep
+	}
 	switch {
 	case len(chosen) > 0, rule.coversNew(r):
 		return c.treeError(r.scope.String(), items)
@@ -133,13 +136,13 @@ type alikeMessages struct {
 }
 
 type alikeGroup struct {
-	text        string // about the first directory
+	text        prose.Text // about the first directory
 	directories []string
 }
 
 // add records messages about a directory, and skips empty messages. Messages that differ only in the name of their
 // directory are put into one group, which is later printed as one line.
-func (a *alikeMessages) add(directory string, texts ...string) {
+func (a *alikeMessages) add(directory string, texts ...prose.Text) {
 	if a.byPattern == nil {
 		a.byPattern = map[string]*alikeGroup{}
 	}
@@ -147,7 +150,7 @@ func (a *alikeMessages) add(directory string, texts ...string) {
 		if text == "" {
 			continue
 		}
-		pattern := strings.ReplaceAll(text, directory, "\x00")
+		pattern := strings.ReplaceAll(text.String(), directory, "\x00")
 		group := a.byPattern[pattern]
 		if group == nil {
 			group = &alikeGroup{text: text}
@@ -161,15 +164,14 @@ func (a *alikeMessages) add(directory string, texts ...string) {
 // lines returns one line for each group of messages that differ only in their directory's name. A line has prefix, the
 // names of the directories, and then the message. The message comes last, because it may end in a command that the user
 // copies.
-func (a *alikeMessages) lines(prefix string) []string {
-	return lists.Map(a.groups, func(g *alikeGroup) string {
+func (a *alikeMessages) lines(prefix string) []prose.Text {
+	return lists.Map(a.groups, func(g *alikeGroup) prose.Text {
 		names := g.directories[0]
-		text := strings.TrimPrefix(g.text, "directory "+names+": ")
-		text = strings.TrimPrefix(text, names+": ")
+		text := g.text.TrimPrefix("directory " + names + ": ").TrimPrefix(names + ": ")
 		if len(g.directories) > 1 {
 			names += " (likewise " + overview.Some(g.directories[1:], alikeNamesMax) + ")"
 		}
-		return prefix + names + ": " + text
+		return prose.Sprintf("%s%s: %s", prefix, names, text)
 	})
 }
 

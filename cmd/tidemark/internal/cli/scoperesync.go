@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
@@ -11,6 +10,7 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -65,7 +65,7 @@ func planTreeResync(ctx context.Context, r *treeRun) error {
 	}
 	choice := resyncChoice{yields: r.flag("keep") != "", mustKeep: r.flag("keep-refused") == "true"}
 	if err := choice.checkOneDirection(all); err != nil {
-		return fmt.Errorf("%w: resolve one group first, as `%s` shows", err, hints.Command("mirror", "status", r.scope.String()))
+		return prose.Errorf("%w: resolve one group first, as `%s` shows", err, hints.Command("mirror", "status", r.scope.String()))
 	}
 	states := map[string]overview.Mirror{}
 	for _, state := range all {
@@ -78,7 +78,7 @@ func planTreeResync(ctx context.Context, r *treeRun) error {
 		if !r.flags.Changed("keep-refused") && !state.Broken {
 			m.implied = "keep-refused"
 		}
-		m.atStake = resyncStake(state, choice.mustKeep || m.implied != "")
+		m.atStake = prose.Plain(resyncStake(state, choice.mustKeep || m.implied != ""))
 	}
 
 	// A present or former primary is resynced only if another site has taken over.
@@ -129,7 +129,7 @@ func planNamesakeResync(ctx context.Context, r *treeRun, only []string) {
 		case there.Error != "", there.Unserved:
 			m.err = fault.New(fault.NotReady, "which directory site %s has is not known: %s", from, cmp.Or(there.Error, "it is not open there"))
 		case !there.Other || there.Role != events.Master: // Other means that the peer's directory is a namesake
-			m.skipped = "site " + from + " has no unrelated primary of this name"
+			m.skipped = prose.Sprintf("site %s has no unrelated primary of this name", from)
 		case m.Role == events.Master && r.flag("keep") == "":
 			m.skipped = resyncNeedsKeep
 		case there.Drill || m.DrillSince != 0:
@@ -141,7 +141,7 @@ func planNamesakeResync(ctx context.Context, r *treeRun, only []string) {
 				m.skipped = "the one here is the newer; name it alone to resync it anyway"
 			}
 		}
-		m.atStake = resyncStake(overview.Mirror{}, kept)
+		m.atStake = prose.Plain(resyncStake(overview.Mirror{}, kept))
 	})
 }
 
@@ -179,7 +179,7 @@ type resyncChoice struct {
 // directory, or "" if the directory is to be resynced. It returns an error if the directory cannot be resynced as
 // asked, or if it is not known whether a resync is needed. A demoted copy always counts as needing one, because a site
 // that was just demoted may not know of its split brain yet.
-func (c resyncChoice) skip(m overview.Mirror) (string, error) {
+func (c resyncChoice) skip(m overview.Mirror) (prose.Text, error) {
 	switch {
 	case m.Ended != nil, m.Ending:
 		return resyncEnded, nil
@@ -239,7 +239,7 @@ func resyncStake(m overview.Mirror, kept bool) string {
 // here. copies describes the peers' copies of that directory. It returns "" if another site has taken over as primary,
 // so that the resync can go ahead, and otherwise the reason for skipping. It returns an error if that depends on a site
 // that does not answer. keep is the value of --keep. If it is not empty, only that site counts.
-func skipWithoutSuccessor(copies []api.PeerCopy, keep string) (string, error) {
+func skipWithoutSuccessor(copies []api.PeerCopy, keep string) (prose.Text, error) {
 	copies = slices.DeleteFunc(slices.Clone(copies), func(p api.PeerCopy) bool { return keep != "" && p.Site != keep })
 	takenOver := slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.Role == events.Master && !p.Other })
 	silent, isSilent := lists.Find(copies, func(p api.PeerCopy) bool { return p.Error != "" })
@@ -253,5 +253,5 @@ func skipWithoutSuccessor(copies []api.PeerCopy, keep string) (string, error) {
 	case len(copies) == 0: // --keep names no peer: let the command run, so that it reports that
 		return "", nil
 	}
-	return "site " + keep + " is not its primary", nil
+	return prose.Sprintf("site %s is not its primary", keep), nil
 }

@@ -78,7 +78,7 @@ func splitRows(t *term.Table, directory string, s *api.Split) {
 		t.Row(command)
 	}
 	if back := overview.FailbackHint(directory, s); back != nil {
-		t.Row(back.String())
+		t.Row(back.Text())
 	}
 }
 
@@ -160,7 +160,7 @@ func mirrorRows(t *term.Table, states []overview.Mirror) {
 			t.Message("no single command is advised for them all; what a choice gives up stays in conflict images:")
 		}
 		for _, choice := range splits.Choices(states) {
-			t.Line(choice.String())
+			t.Line(choice.Text())
 		}
 	}
 	namesakeRows(t, states, len(listed) > 0 || compact)
@@ -182,7 +182,7 @@ func namesakeRows(t *term.Table, states []overview.Mirror, below bool) {
 		for _, choice := range namesakes.NamesakeChoices(nil) {
 			choice.Effect = choice.Purpose
 			choice.Purpose = ""
-			t.Line(choice.String())
+			t.Line(choice.Text())
 		}
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/api"
@@ -193,18 +194,18 @@ func (s siteStatus) table(t *term.Table) {
 	t.Gap()
 	s.attentionRows(t)
 	for _, note := range s.transitions {
-		t.Message("NOTE  " + note.What + "  " + note.Message)
+		t.Message(prose.Sprintf("NOTE  %s  %s", note.What, note.Message))
 		t.Gap()
 	}
 	for _, note := range s.guestNotes() {
-		t.Message("NOTE  " + note.What + "  " + note.Message + "  " + note.Advice + " " + note.Command)
+		t.Message(prose.Sprintf("NOTE  %s  %s  %s %s", note.What, note.Message, note.Advice, note.Command))
 		t.Gap()
 	}
 	s.singleMasterRow(t)
 	s.exclusionRow(t)
 	if s.NoReceivers {
 		note := receiversNote()
-		t.Message("NOTE  " + note.What + "  " + note.Message)
+		t.Message(prose.Sprintf("NOTE  %s  %s", note.What, note.Message))
 		t.Gap()
 	}
 
@@ -327,8 +328,8 @@ func (s *siteStatus) setAttention(warnings []overview.Warning) {
 // columns.
 func (s siteStatus) attentionRows(t *term.Table) {
 	for _, w := range s.Attention {
-		line := "ATTENTION  " + w.What + "  " + term.OneLine(w.Message)
-		if !strings.Contains(w.Message, w.Do) {
+		line := prose.Sprintf("ATTENTION  %s  %s", w.What, term.OneLine(w.Message))
+		if !strings.Contains(w.Message.String(), w.Do.String()) {
 			line += "  " + w.Do
 		}
 		t.Message(line)
@@ -412,9 +413,9 @@ func (e pluginStateError) Error() string { return e.state.String() }
 
 // checkResult is the output of status --check.
 type checkResult struct {
-	Site    string `json:"checked,omitempty"` // only if nothing needs attention
-	State   string `json:"state"`
-	Message string `json:"message"`
+	Site    string     `json:"checked,omitempty"` // only if nothing needs attention
+	State   string     `json:"state"`
+	Message prose.Text `json:"message"`
 	// Performance is in the format of the Monitoring Plugins' guidelines: label=value;warn;crit;min.
 	Performance string `json:"performance,omitempty"`
 }
@@ -423,7 +424,7 @@ type checkResult struct {
 // problem. surveyErr is the error of querying the site. If it is not nil, the state is UNKNOWN.
 func (s siteStatus) check(surveyErr error) (pluginState, checkResult) {
 	if surveyErr != nil {
-		return pluginUnknown, checkResult{Message: surveyErr.Error()}
+		return pluginUnknown, checkResult{Message: prose.Of(surveyErr)}
 	}
 	problems := len(s.Attention) - s.ignored
 	directories := 0
@@ -431,7 +432,7 @@ func (s siteStatus) check(surveyErr error) (pluginState, checkResult) {
 		directories += p.Directories
 	}
 	result := checkResult{
-		Message: s.Site.Name + ": ",
+		Message: prose.Sprintf("%s: ", s.Site.Name),
 		Performance: fmt.Sprintf("critical=%d;;0;0 warning=%d;0;;0 directories=%d;;;0 lag=%.1fs;;;0",
 			s.critical, problems-s.critical, directories, s.worstLag),
 	}
@@ -442,9 +443,9 @@ func (s siteStatus) check(surveyErr error) (pluginState, checkResult) {
 		return pluginOK, result
 	}
 	if problems > 1 {
-		result.Message += fmt.Sprintf("%d things need attention, first ", problems)
+		result.Message += prose.Sprintf("%d things need attention, first ", problems)
 	}
-	result.Message += s.Attention[0].What + ": " + s.Attention[0].Message
+	result.Message += prose.Sprintf("%s: %s", s.Attention[0].What, s.Attention[0].Message)
 	if s.critical > 0 {
 		return pluginCritical, result
 	}
@@ -453,7 +454,7 @@ func (s siteStatus) check(surveyErr error) (pluginState, checkResult) {
 
 // line formats the result for a monitoring system, which reads everything after the first bar as performance data.
 func (v checkResult) line() string {
-	line := "TIDEMARK " + v.State + " - " + strings.ReplaceAll(term.OneLine(v.Message), "|", "¦")
+	line := "TIDEMARK " + v.State + " - " + strings.ReplaceAll(term.OneLine(v.Message.String()), "|", "¦")
 	if v.Performance != "" {
 		line += " | " + v.Performance
 	}

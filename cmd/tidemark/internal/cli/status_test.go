@@ -53,7 +53,7 @@ func testSite() siteStatus {
 func TestStatusPutsFirstWhatNeedsAttention(t *testing.T) {
 	var got []string
 	for _, w := range testSite().Attention {
-		got = append(got, w.What+": "+w.Message)
+		got = append(got, w.What+": "+w.Message.String())
 	}
 	want := []string{
 		"vms/d: split_brain: both sites wrote",

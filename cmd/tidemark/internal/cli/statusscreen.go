@@ -8,6 +8,7 @@ import (
 
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
@@ -42,14 +43,14 @@ func (s siteStatus) screen(t *term.Table) {
 
 	t.Message(s.headline())
 	t.Gap()
-	room := screenLines - frame - len(pools) - t.Height(screenColumns, remarks...)
+	room := screenLines - frame - len(pools) - t.Height(screenColumns, lists.Map(remarks, prose.Plain)...)
 	causeLines(t, slices.Concat(s.Causes, s.transitions, s.notes), room)
 	protectionRows(t, pools)
 	for _, line := range remarks {
 		t.Message(line)
 	}
 	t.Message(s.inventory())
-	t.Line("each directory, and all remedies: " + overview.ShowAll)
+	t.Line("each directory, and all remedies: " + overview.ShowAll())
 }
 
 // headline returns the first line of `status`: the state that --check would report, the site's name, and the number of
@@ -87,11 +88,11 @@ func causeLines(t *term.Table, causes []overview.Cause, room int) {
 		if c.Rank == condition.Noted {
 			label = "NOTE"
 		}
-		text := label + "  " + term.OneLine(c.What) + "  " + term.OneLine(c.Message)
+		text := prose.Sprintf("%s  %s  %s", label, term.OneLine(c.What), term.OneLine(c.Message))
 		if also := c.Also(); also != "" {
-			text += "; as a result: " + also
+			text += prose.Sprintf("; as a result: %s", also)
 		}
-		lines := []string{text, "  " + term.OneLine(c.Advice), "    " + c.Command}
+		lines := []prose.Text{text, "  " + term.OneLine(c.Advice), "    " + c.Command}
 		if c.Advice == "" {
 			lines = slices.Delete(lines, 1, 2)
 		}

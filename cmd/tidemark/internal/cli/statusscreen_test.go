@@ -8,6 +8,8 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/admin"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
@@ -15,7 +17,7 @@ import (
 func TestStatusFitsOneScreen(t *testing.T) {
 	t.Parallel()
 	troubles := []api.Status{
-		{State: "error", Error: strings.Repeat("the disk is on fire ", 9)},
+		{State: "error", Error: prose.Plain(strings.Repeat("the disk is on fire ", 9))},
 		{Split: &api.Split{Peer: "west"}},
 		{FullDisk: "the disk is full"},
 		{Bytes: 99, BytesLimit: 100},
@@ -38,7 +40,7 @@ func TestStatusFitsOneScreen(t *testing.T) {
 		statusOf(survey).screen(table)
 		err := table.Flush()
 		lines := strings.Split(strings.TrimSpace(out.String()), "\n")
-		if err != nil || table.Height(screenColumns, lines...) > screenLines || !strings.HasPrefix(lines[0], "CRITICAL") || !strings.Contains(out.String(), "not shown: ") {
+		if err != nil || table.Height(screenColumns, lists.Map(lines, prose.Plain)...) > screenLines || !strings.HasPrefix(lines[0], "CRITICAL") || !strings.Contains(out.String(), "not shown: ") {
 			t.Errorf("%+v: %v\n%s", c, err, &out)
 		}
 	}

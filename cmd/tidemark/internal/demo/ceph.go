@@ -16,6 +16,7 @@ import (
 
 	"tidemark/cmd/tidemark/internal/compare"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/harness/freeport"
 )
@@ -47,7 +48,7 @@ func (b *testbed) startCeph(ctx context.Context) (compare.Server, error) {
 	for _, step := range []func(context.Context) error{c.startMonitor, c.startOSDs, c.awaitOSDs, c.createImage} {
 		if err := step(ctx); err != nil {
 			if ctx.Err() != nil {
-				err = fmt.Errorf("%w: %s", context.Cause(ctx), err.Error())
+				err = prose.Errorf("%w: %s", context.Cause(ctx), err)
 			}
 			return compare.Server{}, explainByChildren(b.children[first:], err)
 		}

@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/harness/workload"
@@ -155,7 +156,7 @@ func (d *mirrorDemo) catchUp(ctx context.Context) error {
 		}
 		west := states[0]
 		if west.State == "split_brain" {
-			return fmt.Errorf("west: %s: %s", west.State, west.Error)
+			return prose.Errorf("west: %s: %s", west.State, west.Error)
 		}
 		if west.State == "replaying" && west.Entries == 0 { // west knows of no lag, but east may have newer entries
 			source, err := d.east.client.MirrorStates(ctx, []string{d.directory.String()})

@@ -240,7 +240,7 @@ func (b *testbed) startColumn(ctx context.Context, p Column, state compare.State
 	baseline, err := b.startProduct(ctx, p, compare.State{})
 	// The error is not wrapped. For errFlagsRefused, the caller would leave the product out, but its servers run already.
 	if err != nil {
-		return nil, fault.New(fault.CodeOf(err), "its baseline, a single node: %s", err.Error())
+		return nil, fault.New(fault.CodeOf(err), "its baseline, a single node: %s", err)
 	}
 	servers[0].Against = append(against, p.Name)
 	baseline[0].Baseline = true

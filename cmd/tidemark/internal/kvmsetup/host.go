@@ -11,7 +11,7 @@ import (
 
 	"tidemark/internal/auth/sshsigner"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/proto/hints"
+	"tidemark/internal/base/prose"
 )
 
 // host is this host or the other one.
@@ -51,7 +51,7 @@ func (s setup) there(text string) (host, error) {
 	}
 	ssh := []string{"ssh", "-o", "ControlMaster=auto", "-o", "ControlPath=/run/tidemark-kvm-setup.%C", "-o", "ControlPersist=10"}
 	run := func(ctx context.Context, input string, args ...string) result {
-		return s.machine.run(ctx, input, slices.Concat(ssh, login.Arguments(), []string{hints.Words(args...)})...)
+		return s.machine.run(ctx, input, slices.Concat(ssh, login.Arguments(), []string{prose.Words(args...)})...)
 	}
 	runStep := func(ctx context.Context, input string, args ...string) result {
 		return run(ctx, input, append([]string{program, "step"}, args...)...)
@@ -65,9 +65,9 @@ func sshCommand(login sshsigner.Login) string {
 		destination = login.User + "@" + login.Host
 	}
 	if login.Port != "" {
-		return hints.Words("ssh", "-p", login.Port, destination)
+		return prose.Words("ssh", "-p", login.Port, destination)
 	}
-	return hints.Words("ssh", destination)
+	return prose.Words("ssh", destination)
 }
 
 // failure returns the error of a program that has failed, or nil.
@@ -104,7 +104,7 @@ func (h host) query(ctx context.Context, into any, command ...string) error {
 	r := h.run(ctx, "", slices.Concat(command, []string{"-o", "json"})...)
 	if r.code == 0 {
 		if err := decode(r.out, into); err != nil {
-			return fmt.Errorf("at %s: the result of `%s` cannot be read: %w", h.label, hints.Words(command...), err)
+			return fmt.Errorf("at %s: the result of `%s` cannot be read: %w", h.label, prose.Words(command...), err)
 		}
 		return nil
 	}

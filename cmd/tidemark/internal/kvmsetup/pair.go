@@ -133,7 +133,7 @@ func (s site) askPeer(ctx context.Context, pool, name string) (silence string, _
 	var available []api.AvailableDirectory
 	err := s.query(ctx, &available, atSite("mirror", "available", pool)...)
 	silent, _ := lists.Find(available, func(d api.AvailableDirectory) bool { return d.Directory == "" && d.Site == name })
-	return silent.Error, err
+	return silent.Error.String(), err
 }
 
 // resyncByDefault turns automatic resyncs on for a pool's replicas. It does nothing if the pool's defaults already have

@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 )
@@ -100,7 +101,7 @@ func refuseLostSite(ctx context.Context, pool string, here, there site) error {
 		return err
 	}
 	return fmt.Errorf("%s was paired with another site called %s, as before a reinstallation. If that one is gone for good, run: %s",
-		found.survivor.Name, found.successor.Name, hints.Words(program, "pair", "--replace", pool, there.login))
+		found.survivor.Name, found.successor.Name, prose.Words(program, "pair", "--replace", pool, there.login))
 }
 
 // replace implements `tidemark-kvm-setup pair --replace`. One of this host and the host at an ssh login was
@@ -121,7 +122,7 @@ func (s setup) replace(ctx context.Context, pool, login string) error {
 		err = s.confirmPair(ctx, pool, here, there)
 	default:
 		err = fmt.Errorf("neither %s nor %s knows a lost site of the other's name. To pair them, run at the standby, without --replace: %s",
-			here.Name, there.Name, hints.Words(program, "pair", pool, "root@HOST"))
+			here.Name, there.Name, prose.Words(program, "pair", pool, "root@HOST"))
 	}
 	if err != nil {
 		return err
@@ -297,9 +298,9 @@ func (r succession) checkReplicas(ctx context.Context) (kept []string, _ error) 
 // has the operator write, if the surviving host has that file.
 func (r succession) failover(ctx context.Context, pool string) string {
 	if plan := plansFolder + "/" + pool + ".toml"; r.survivor.do(ctx, "test", "-e", plan) == nil {
-		return hints.Command("failover", "--force", "--plan", plan)
+		return hints.Command("failover", "--force", "--plan", plan).String()
 	}
-	return hints.Command("failover", "--force", pool)
+	return hints.Command("failover", "--force", pool).String()
 }
 
 // record durably stores what is known of the lost site in [replacementFile] at the surviving host, so that a second run

@@ -6,7 +6,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/fileio"
-	"tidemark/internal/proto/hints"
+	"tidemark/internal/base/prose"
 )
 
 // inputBytesMax bounds a token or a list of URLs.
@@ -31,7 +31,7 @@ func (s setup) step(ctx context.Context, name string, args []string) error {
 		return s.useURLs(ctx, args[0])
 	}
 	s.warnf("%s: at %s there is no step %s with %d arguments: if the other host runs a release before 0.6.0, upgrade it through 0.6.0",
-		program, s.hostname, hints.Words(name), len(args))
+		program, s.hostname, prose.Words(name), len(args))
 	return exitError(exitUnknown)
 }
 

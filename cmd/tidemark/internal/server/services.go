@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/feature/usage"
 	"tidemark/internal/freezer"
 	"tidemark/internal/job"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/frontlog"
 	"tidemark/internal/stream/frontlog/ring"
@@ -73,9 +74,10 @@ func (p *process) createServices(context.Context) error {
 	scrubs := scrub.NewNode()
 	load := &job.Load{}
 	p.repositories.RememberIn(vfs.OS(), p.node.Data, p.log)
+	siteLog := hints.LogAt(p.log, func() string { return p.node.Site.Name })
 	for _, name := range p.cfg.services {
 		var s service
-		log := p.log.With("service", name)
+		log := siteLog.With("service", name)
 		switch name {
 		case serviceJournal:
 			owner := journal.New(journal.Deps{
@@ -101,11 +103,11 @@ func (p *process) createServices(context.Context) error {
 			s = follower
 		case servicePolicy:
 			s = policy.New(policy.Deps{
-				Bus: p.bus, Node: p.node, Log: p.log, Metrics: p.metrics, Dialer: p.creds.dialer, Timeouts: p.cfg.Timeouts.Policy,
+				Bus: p.bus, Node: p.node, Log: siteLog, Metrics: p.metrics, Dialer: p.creds.dialer, Timeouts: p.cfg.Timeouts.Policy,
 			})
 		case serviceNotifier:
 			s = notifier.New(notifier.Deps{
-				Bus: p.bus, Node: p.node, Log: p.log, Metrics: p.metrics,
+				Bus: p.bus, Node: p.node, Log: siteLog, Metrics: p.metrics,
 				Webhooks: p.cfg.webhooks.config, Timeouts: p.cfg.Timeouts.Notifier,
 				Notify: p.cfg.notify.config, Assessed: p.recordAssessment,
 			})

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"strings"
+
+	"tidemark/internal/base/prose"
 )
 
 // answerMax is the longest line that a terminal delivers. Reading it whole leaves no rest for the shell.
@@ -17,7 +19,7 @@ func (c *Console) Interactive() bool { return onTerminal(c.In) && onTerminal(c.O
 
 // Ask prints the reasons, and asks a yes-or-no question. Only y and yes agree. The end of the input or of
 // ctx means no, and so does an input that is not a terminal.
-func (c *Console) Ask(ctx context.Context, question string, reasons ...string) bool {
+func (c *Console) Ask(ctx context.Context, question string, reasons ...prose.Text) bool {
 	if !onTerminal(c.In) {
 		return false
 	}
@@ -26,13 +28,10 @@ func (c *Console) Ask(ctx context.Context, question string, reasons ...string) b
 		screen = c.Out
 	}
 	if more := len(reasons) - reasonsShown; more > 0 {
-		reasons = append(reasons[:reasonsShown:reasonsShown], fmt.Sprintf("and %d more", more))
+		reasons = append(reasons[:reasonsShown:reasonsShown], prose.Sprintf("and %d more", more))
 	}
 	for _, reason := range reasons {
-		if c.Redirect != nil {
-			reason = c.Redirect(reason)
-		}
-		_, _ = fmt.Fprintln(screen, wrapMessage(reason, terminalWidth(screen))) // messages are best effort
+		_, _ = fmt.Fprintln(screen, wrapMessage(c.Render(reason), terminalWidth(screen))) // messages are best effort
 	}
 	_, _ = fmt.Fprintf(screen, "%s ", wrapMessage(question+" [y/N]", terminalWidth(screen)))
 

@@ -5,6 +5,8 @@ package term
 import (
 	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"fmt"
 	"io"
 	"log/slog"
@@ -15,6 +17,7 @@ import (
 	"tidemark/cmd/tidemark/internal/columns"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/fileio"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/textfile"
 	"tidemark/internal/daemon/telemetry"
 )
@@ -26,8 +29,8 @@ type Console struct {
 	Messages   io.Writer // everything else
 	Format     string    // of results: [FormatTable] or [FormatJSON]
 	NoProgress bool
-	// Redirect, if set, completes the commands that results and messages quote, so that they can be pasted.
-	Redirect func(text string) string
+	// Redirect, if set, renders the texts of results and messages, and completes their commands so that they can be pasted.
+	Redirect func(prose.Text) string
 	// Record, if set, takes the result, notes and warnings, which are then not printed.
 	Record *Record
 
@@ -43,20 +46,16 @@ const (
 	FormatJSON  = "json"
 )
 
-// Show prints a result as JSON, or as the table that fill writes.
+// Render returns the text of a value, with its commands completed.
+func (c *Console) Render(value any) string {
+	if c.Redirect == nil {
+		return prose.Of(value).String()
+	}
+	return c.Redirect(prose.Of(value))
+}
+
+// Show prints a result as JSON, or as the table that fill writes. If c.Record is set, it stores the result there instead.
 func (c *Console) Show(result any, fill func(t *Table)) error {
-	return c.show(result, fill, c.Redirect)
-}
-
-// ShowVerbatim is like [Console.Show], but does not complete the commands that the result quotes. It is for a result
-// that contains users' own text, which must be printed unchanged.
-func (c *Console) ShowVerbatim(result any, fill func(t *Table)) error {
-	return c.show(result, fill, nil)
-}
-
-// show prints a result as JSON, or as the table that fill writes. redirect, if not nil, completes the commands that the
-// result quotes. If c.Record is set, show stores the result there instead of printing it.
-func (c *Console) show(result any, fill func(t *Table), redirect func(string) string) error {
 	if c.Record != nil {
 		c.Record.Result = result
 		c.Record.Rows = Cells(fill)
@@ -65,18 +64,15 @@ func (c *Console) show(result any, fill func(t *Table), redirect func(string) st
 
 	var text bytes.Buffer
 	if c.JSON() {
-		enc := json.NewEncoder(&text)
-		enc.SetEscapeHTML(false)
-		enc.SetIndent("", "  ")
-		if err := enc.Encode(result); err != nil {
+		texts := prose.EncodeTexts(func(t prose.Text) any { return c.Render(t) })
+		encoded, err := jsonv2.Marshal(result, texts, jsontext.EscapeForHTML(false))
+		if err != nil {
 			return fmt.Errorf("encode the result: %w", err)
 		}
-		if redirect != nil {
-			text = *bytes.NewBufferString(redirectJSON(text.String(), redirect))
-		}
+		_ = json.Indent(&text, append(encoded, '\n'), "", "  ") // it is valid
 	} else {
 		t := NewTable(&text, terminalWidth(c.Out))
-		t.redirect = redirect
+		t.render = c.Render
 		fill(t)
 		if err := t.Flush(); err != nil {
 			return err
@@ -89,7 +85,7 @@ func (c *Console) show(result any, fill func(t *Table), redirect func(string) st
 }
 
 // ShowSummary prints a result as JSON, or as a summary of one line.
-func (c *Console) ShowSummary(result any, summary string) error {
+func (c *Console) ShowSummary(result, summary any) error {
 	return c.Show(result, func(t *Table) { t.Row(summary) })
 }
 
@@ -107,32 +103,28 @@ func (c *Console) Infof(format string, args ...any) {
 	if c.Record != nil {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.Record.Notes = append(c.Record.Notes, fmt.Sprintf(format, args...))
+		c.Record.Notes = append(c.Record.Notes, prose.Sprintf(format, args...))
 	} else if !c.JSON() {
-		text := fmt.Sprintf(format, args...)
-		if c.Redirect != nil {
-			text = c.Redirect(text)
-		}
-		c.Print(text)
+		c.Print(c.Render(prose.Sprintf(format, args...)))
 	}
 }
 
 // Warn prints each warning on a line, even if the format is JSON, so that scripts do not miss warnings. If c.Record is
 // set, it stores the warnings there instead.
-func (c *Console) Warn(warnings ...string) {
-	if c.Record != nil {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.Record.Warnings = append(c.Record.Warnings, warnings...)
-		return
-	}
-	for _, text := range warnings {
-		if c.Redirect != nil {
-			text = c.Redirect(text)
+func (c *Console) Warn[T prose.String](warnings ...T) {
+	for _, warning := range warnings {
+		if c.Record == nil {
+			c.Print("warning: " + c.Render(warning))
+			continue
 		}
-		c.Print("warning: " + text)
+		c.mu.Lock()
+		c.Record.Warnings = append(c.Record.Warnings, prose.Of(warning))
+		c.mu.Unlock()
 	}
 }
+
+// Warnf is [Console.Warn] for one formatted warning.
+func (c *Console) Warnf(format string, args ...any) { c.Warn(prose.Sprintf(format, args...)) }
 
 // Print prints a message in any format, wrapped if it goes to a terminal. It is safe for concurrent use.
 func (c *Console) Print(message string) {
@@ -155,7 +147,7 @@ func List[T any](all []T) []T {
 }
 
 // OneLine collapses all white space, including newlines, into single spaces.
-func OneLine(s string) string { return strings.Join(strings.Fields(s), " ") }
+func OneLine[T prose.String](s T) T { return T(strings.Join(strings.Fields(string(s)), " ")) }
 
 // Logger returns a logger that writes text to a terminal, and JSON otherwise.
 func (c *Console) Logger(level slog.Level) *slog.Logger {

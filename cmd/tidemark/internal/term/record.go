@@ -4,14 +4,16 @@ import (
 	"io"
 	"slices"
 	"strings"
+
+	"tidemark/internal/base/prose"
 )
 
 // Record is what a command would have printed, so that another can combine the output of several.
 type Record struct {
 	Result   any        // as JSON shows it; nil if there is none
 	Rows     [][]string // the cells of its first table
-	Notes    []string
-	Warnings []string
+	Notes    []prose.Text
+	Warnings []prose.Text
 }
 
 // Cells returns the cells of the first table that fill writes, without printing anything. That table ends at the first

@@ -2,7 +2,6 @@ package term
 
 import (
 	"cmp"
-	"fmt"
 	"io"
 	"os"
 	"strings"
@@ -13,6 +12,7 @@ import (
 
 	"tidemark/cmd/tidemark/internal/columns"
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/status/overview"
 )
 
@@ -22,8 +22,8 @@ type Table struct {
 		io.Writer
 		Flush() error
 	}
-	width    int
-	redirect func(string) string // see [Console.Redirect]; may be nil
+	width  int
+	render func(any) string // see [Console.Render]
 
 	recording bool // see [Cells]
 	recorded  [][]string
@@ -31,10 +31,11 @@ type Table struct {
 
 // NewTable returns a table for a terminal of the given width. Width 0 is a pipe or a file: nothing is cut.
 func NewTable(out io.Writer, width int) *Table {
+	render := new(Console).Render
 	if width > 0 {
-		return &Table{w: columns.NewWriter(out, width), width: width}
+		return &Table{w: columns.NewWriter(out, width), width: width, render: render}
 	}
-	return &Table{w: tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)}
+	return &Table{w: tabwriter.NewWriter(out, 0, 0, 2, ' ', 0), render: render}
 }
 
 // Row writes one line. An empty cell shows as "-", so that columns stay countable.
@@ -44,7 +45,7 @@ func (t *Table) Row(cells ...any) {
 		if role, ok := cell.(events.Role); ok {
 			cell = overview.RoleName(role)
 		}
-		texts[i] = cmp.Or(t.redirected(OneLine(fmt.Sprint(cell))), "-")
+		texts[i] = cmp.Or(OneLine(t.render(cell)), "-")
 	}
 	if t.recording {
 		t.recorded = append(t.recorded, texts)
@@ -53,32 +54,25 @@ func (t *Table) Row(cells ...any) {
 }
 
 // Line writes a line that keeps its spaces and is never cut. The rows after it have columns of their own.
-func (t *Table) Line(text string) { t.line(text, 0) }
+func (t *Table) Line(text any) { t.line(text, 0) }
 
 // Message is [Table.Line] for sentences, which a terminal shows wrapped.
-func (t *Table) Message(text string) { t.line(text, t.width) }
+func (t *Table) Message(text any) { t.line(text, t.width) }
 
 // Height returns how many lines some messages take on a terminal of a width.
-func (t *Table) Height(width int, messages ...string) (lines int) {
+func (t *Table) Height(width int, messages ...prose.Text) (lines int) {
 	for _, text := range messages {
-		for line := range strings.SplitSeq(wrapMessage(t.redirected(text), width), "\n") {
+		for line := range strings.SplitSeq(wrapMessage(t.render(text), width), "\n") {
 			lines += 1 + (runewidth.StringWidth(line)-1)/width
 		}
 	}
 	return lines
 }
 
-func (t *Table) line(text string, width int) {
+func (t *Table) line(value any, width int) {
 	t.recording = false
-	text = t.redirected(strings.NewReplacer("\t", " ", "\n", " ").Replace(text))
+	text := strings.NewReplacer("\t", " ", "\n", " ").Replace(t.render(value))
 	_, _ = io.WriteString(t.w, wrapMessage(text, width)+"\n") // into memory
-}
-
-func (t *Table) redirected(text string) string {
-	if t.redirect == nil {
-		return text
-	}
-	return t.redirect(text)
 }
 
 // Gap writes an empty line.

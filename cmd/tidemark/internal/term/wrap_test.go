@@ -1,7 +1,6 @@
 package term
 
 import (
-	"bytes"
 	"strings"
 	"testing"
 )
@@ -68,18 +67,5 @@ Flags:
 	}
 	if wrapHelp(help, 0) != help || wrapHelp(help, 100) != help {
 		t.Error("the help changes in a pipe, or on a wide terminal")
-	}
-}
-
-func TestOnlyAdviceIsRedirectedInJSON(t *testing.T) {
-	var out bytes.Buffer
-	c := &Console{Out: &out, Format: FormatJSON, Redirect: func(text string) string { return text + " && \"x\"" }}
-	result := map[string]any{"do": "tidemark a", "name": "tidemark b", "resolve": []string{"tidemark c", "tidemark d"}}
-	if err := c.Show(result, nil); err != nil {
-		t.Fatal(err)
-	}
-	want := `{ "do": "tidemark a && \"x\"", "name": "tidemark b", "resolve": [ "tidemark c && \"x\"", "tidemark d && \"x\"" ] }`
-	if got := OneLine(out.String()); got != want {
-		t.Errorf("%s\nwant %s", got, want)
 	}
 }

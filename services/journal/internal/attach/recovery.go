@@ -24,6 +24,7 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/journal/internal/writer"
 )
@@ -577,7 +578,7 @@ func (w *recoveryWindow) await(ctx context.Context) error {
 		return nil
 	}
 	if err := wait.For(ctx, w.closed); err != nil {
-		return fault.New(fault.NotReady, "it is waiting for clients to replay writes that its journal may lack; `tidemark status` lists them: %w", err)
+		return fault.New(fault.NotReady, "it is waiting for clients to replay writes that its journal may lack; `%s` lists them: %w", hints.Command("status"), err)
 	}
 	return nil
 }

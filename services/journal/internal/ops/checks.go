@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clienttable"
@@ -215,7 +216,7 @@ func ErrHeld(c *host.Copy, h clienttable.ClientHold, what string) error {
 		fmt.Sprintf(what, SubjectName(c, h.Subject)), evictCommand(c, h))
 }
 
-func evictCommand(c *host.Copy, h clienttable.ClientHold) string {
+func evictCommand(c *host.Copy, h clienttable.ClientHold) prose.Text {
 	return hints.Command("client", "evict", c.Dir.Name.String(), h.Client.String())
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clienttable"
@@ -82,7 +83,7 @@ func (i *importer) reply() api.JournalImportReply {
 	for _, r := range i.results {
 		switch {
 		case r.err != nil:
-			reply.Refused = &rpc.Refusal{Code: fault.CodeOf(r.err), Message: r.err.Error()}
+			reply.Refused = &rpc.Refusal{Code: fault.CodeOf(r.err), Message: prose.Of(r.err)}
 			return reply
 		case r.ignored:
 			reply.Ignored++

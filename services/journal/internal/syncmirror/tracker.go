@@ -17,10 +17,10 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/hints"
 	"tidemark/internal/store/applier"
 	"tidemark/services/journal/internal/writer"
 )
@@ -452,7 +452,7 @@ func (t *Tracker) Explain() string {
 		all = append(all, "replica "+f.Client+" "+explainFollower(f, inContact, confirms, unfit))
 	}
 	if all == nil {
-		return "no other site follows it: run `" + hints.Words("mirror", "add", dir.Name.String()) + "` at one" // not a command for this site
+		return "no other site follows it: run `" + prose.Words("mirror", "add", dir.Name.String()) + "` at one" // not a command for this site
 	}
 	return strings.Join(all, "; ")
 }

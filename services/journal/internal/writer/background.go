@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/job"
 	"tidemark/internal/proto/hints"
@@ -161,5 +162,5 @@ func (w *Writer) backgroundTimeout() time.Duration { return time.Duration(w.full
 // removing the failed work does not free a journal's end, which recovery from a power failure needs.
 func noRoomToCopy(full error) error {
 	return fault.New(fault.NoSpace, "there is no room to copy more: %s; even an empty directory keeps the end of its journal: `%s` shows that space, and `%s` frees it",
-		cmp.Or(diskspace.FullDisk(full), full.Error()), hints.Command("df"), hints.Command("dir", "remove", "POOL/DIR"))
+		cmp.Or(prose.Plain(diskspace.FullDisk(full)), prose.Of(full)), hints.Command("df"), hints.Command("dir", "remove", "POOL/DIR"))
 }

@@ -3,10 +3,10 @@ package command
 import (
 	"cmp"
 	"context"
-	"fmt"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
@@ -169,7 +169,7 @@ func (c *Commands) checkBuild(ctx context.Context, r api.CloneImageRequest, d ac
 	}
 	err := c.removeDirectory(ctx, r.To.DirectoryName, findUnbuilt, false) // false: even if it has images
 	if err != nil {
-		return fmt.Errorf("%s; nor is it removed again: %w", why.Error(), err)
+		return prose.Errorf("%s; nor is it removed again: %w", why, err)
 	}
 	return why
 }
@@ -199,6 +199,6 @@ func (c *Commands) host(d api.Directory) api.Target {
 		if err := to.Send(ctx, call); !rpc.IsNoResponder(err) {
 			return err
 		}
-		return fault.New(fault.NotReady, "no node serves the directory %s now: %s", d.Name, cmp.Or(d.Error, d.Reason, "try again in a moment"))
+		return fault.New(fault.NotReady, "no node serves the directory %s now: %s", d.Name, cmp.Or(d.Error, prose.Plain(d.Reason), "try again in a moment"))
 	})
 }

@@ -12,6 +12,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/services/policy/internal/state"
@@ -56,14 +58,14 @@ func (c *Commands) clusterSet(ctx context.Context, r api.ClusterSettings) (api.C
 			return
 		}
 		reply.Cluster = *st.DescribeCluster(d.ID, statelog.Now())
-		reply.Warnings = d.Cluster.Warnings(c.bus.Replicas())
+		reply.Warnings = lists.Map(d.Cluster.Warnings(c.bus.Replicas()), prose.Plain)
 		if fewer := st.DefaultWarning(d); fewer != "" {
-			reply.Warnings = slices.Insert(reply.Warnings, 0, fewer)
+			reply.Warnings = slices.Insert(reply.Warnings, 0, prose.Of(fewer))
 		}
 		if was := before.SoftMaster; was != "" && was != d.Cluster.SoftMaster {
 			reply.Warnings = append(reply.Warnings,
-				"node "+was+" keeps delivering the writes that it has accepted, and accepts more until it receives this change: "+
-					"keep its data folder until it runs and `"+hints.Command("cluster", "status", name.String())+"` shows nothing undelivered")
+				prose.Sprintf("node %s keeps delivering the writes that it has accepted, and accepts more until it receives this change: keep its data folder until it runs and `%s` shows nothing undelivered",
+					was, hints.Command("cluster", "status", name.String())))
 		}
 	})
 	return reply, err

@@ -8,6 +8,7 @@ import (
 	"tidemark/internal/base/confusable"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 	"tidemark/services/policy/internal/state"
 	"tidemark/services/policy/internal/statelog"
 )
@@ -67,7 +68,7 @@ func (c *Commands) poolRemove(ctx context.Context, r api.Pool) (api.Nothing, err
 	}
 	return api.Nothing{}, c.stateLog.ChangePool(ctx, "remove pool", r.Pool, func(st *state.State, _ *state.Pool) (events.Fact, error) {
 		if clone := st.PlanCloneIn(r.Pool); clone != "" { // no list of directories shows it
-			return nil, fault.New(fault.Busy, "the pool %q holds clones of drills, such as %s: see `tidemark drill list`", r.Pool, clone)
+			return nil, fault.New(fault.Busy, "the pool %q holds clones of drills, such as %s: see `%s`", r.Pool, clone, hints.Command("drill", "list"))
 		}
 		if n := st.DirectoriesIn(r.Pool); n > 0 {
 			return nil, fault.New(fault.Busy, "the pool %q holds %s: remove them first", r.Pool, state.Plural(n, "directory", "directories"))

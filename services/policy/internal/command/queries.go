@@ -6,6 +6,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/services/policy/internal/state"
 	"tidemark/services/policy/internal/statelog"
@@ -165,7 +166,7 @@ func (c *Commands) peerDirectories(ctx context.Context, r api.Pool) ([]api.PeerL
 	for _, got := range c.remote.ListPool(ctx, r.Pool, false) {
 		l := api.PeerListing{Peer: got.Peer.Peer, Site: got.Peer.Site, Directories: make([]api.PeerDirectory, len(got.Directories))}
 		if got.Err != nil {
-			l.Error = got.Err.Error()
+			l.Error = prose.Of(got.Err)
 		}
 		for i, d := range got.Directories {
 			name := events.DirectoryName{Pool: r.Pool, Path: d.Path}

@@ -306,7 +306,9 @@ func (c *Commands) awaitDiscarded(ctx context.Context, id events.DirectoryID, na
 			return true
 		}
 		if a.DiscardFailure != nil && a.DiscardFailure.Assignment.Operation == operation {
-			refused = fault.New(a.DiscardFailure.Code, "the copy of %s at node %s stays: %s", name, node, a.DiscardFailure.Message)
+			f := a.DiscardFailure
+			why, _ := hints.Decode(f.Code, f.Message, f.Diagnosis)
+			refused = fault.New(f.Code, "the copy of %s at node %s stays: %s", name, node, why)
 		}
 		_, pending := a.Owner.Pending[operation]
 		return !pending

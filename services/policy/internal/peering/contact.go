@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/mirror/peers"
@@ -223,7 +224,7 @@ func (m *Monitor) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts
 			c.LastHello = known.lastHello
 		} else {
 			c.Reach = known.Reach
-			c.Error = cmp.Or(c.Error, known.addressError)
+			c.Error = cmp.Or(c.Error, prose.Plain(known.addressError))
 			c.BackURL = redact.URL(c.BackURL)
 		}
 		out.Peers = append(out.Peers, c)

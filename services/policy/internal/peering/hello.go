@@ -151,7 +151,7 @@ func (m *Monitor) authenticate(ctx context.Context, r api.Signed, subject, from 
 func (m *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.Hello) (st api.ContactState, url, why string) {
 	all := m.contacts
 	if hello.Answering {
-		return all.get(r.Peer).State, r.Peer.URL, all.get(r.Peer).Error
+		return all.get(r.Peer).State, r.Peer.URL, all.get(r.Peer).Error.String()
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.timeouts.ReturnVisit)
 	defer cancel()
@@ -178,7 +178,7 @@ func (m *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.
 			c.answering = false
 		})
 	}
-	return c.State, r.Peer.URL, c.Error
+	return c.State, r.Peer.URL, c.Error.String()
 }
 
 // recordAddress handles the address a that a node of a peer site has announced. It stores the address, and returns

@@ -8,9 +8,9 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/hints"
 	"tidemark/services/policy/internal/state"
 	"tidemark/services/policy/internal/statelog"
 )
@@ -71,7 +71,7 @@ func (c *Pairing) withOffer(st *state.State, peer events.PeerAdded, signed *api.
 			return nil, fault.New(fault.Denied,
 				"the pool %q had a peer with the UUID of site %s, and nothing proves that they are the same: "+
 					"if that site has a new key, run `%s` at site %s", former.Pool, peer.Site,
-				hints.Words("mirror", "peer", "remove", former.Pool, former.Peer, "--forget"), c.node.Site.Name)
+				prose.Words("mirror", "peer", "remove", former.Pool, former.Peer, "--forget"), c.node.Site.Name)
 		}
 	}
 	if signed != nil {

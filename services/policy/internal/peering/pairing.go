@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/confusable"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
@@ -546,7 +547,7 @@ func (c *Pairing) checkPeerName(st *state.State, pool string, p *state.Pool, uui
 		if known.Peer != uuid && known.Site == name {
 			return fault.New(fault.Exists, "the pool %q has another peer that is called %q already (%s), and peers are told apart by name: "+
 				"if that one is gone for good, run `%s` at site %s, and import the token again; otherwise, %s",
-				pool, name, known.Peer, hints.Words("mirror", "peer", "remove", pool, name), self.Name, hint)
+				pool, name, known.Peer, prose.Words("mirror", "peer", "remove", pool, name), self.Name, hint)
 		}
 	}
 	return nil

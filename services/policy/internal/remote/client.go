@@ -15,6 +15,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
@@ -104,7 +105,7 @@ func (c *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.
 ) api.PeerCopy {
 	result := api.PeerCopy{Site: peer.Site, URL: redact.URL(peer.URL), RemotePool: peer.RemotePool}
 	if err := c.describeCopy(ctx, &result, peer, name, history, openTimeout); err != nil {
-		result.Error = err.Error()
+		result.Error = prose.Of(err)
 	}
 	return result
 }

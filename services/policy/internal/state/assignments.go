@@ -224,7 +224,7 @@ func (a *Assignments) applyReleaseAck(f *events.ReleaseAcknowledged) {
 		delete(a.Copies, f.Node)
 		return
 	case r.Discard:
-		a.DiscardFailure = &Failure{Request: r, Code: code, Message: message, At: f.At, Count: 1}
+		a.DiscardFailure = &Failure{Request: r, Code: code, Message: message, Diagnosis: f.Diagnosis, At: f.At, Count: 1}
 		return
 	case code == fault.NotFound:
 		// The directory was not open at the node. A requested demotion has not happened, and is retried after an acquire.
@@ -242,6 +242,7 @@ func (a *Assignments) applyReleaseAck(f *events.ReleaseAcknowledged) {
 
 	if code != "" {
 		o.recordFailure(r, code, message, f.At)
+		o.Failure.Diagnosis = f.Diagnosis
 		return
 	}
 	delete(o.Hosts, occupantOf(f.Assignment))

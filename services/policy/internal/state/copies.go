@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 )
 
@@ -184,7 +185,7 @@ func (v *view) oldCopies() (all []api.OldCopy) {
 			Since: api.UnixTime(float64(v.owner.At) / float64(time.Second)),
 		}
 		if err := v.checkDiscard(node); err != nil {
-			old.Needed = err.Error()
+			old.Needed = prose.Of(err)
 		}
 		all = append(all, old)
 	}

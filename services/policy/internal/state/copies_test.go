@@ -94,7 +94,7 @@ func TestMasterGoesToACopy(t *testing.T) {
 		Assignment: s.step("acquire").(*events.AcquireRequested).Assignment, Code: string(fault.Corrupt), At: s.now,
 		Message: "too late; or `tidemark mirror promote --force p/d` goes on with the replica of site west",
 	})
-	if said := s.state.Describe("d", s.now).Error; !strings.HasPrefix(said, "too late; the newest copy is at node a,") {
+	if said := s.state.Describe("d", s.now).Error.String(); !strings.HasPrefix(said, "too late; the newest copy is at node a,") {
 		t.Errorf("what fails at c says %q", said)
 	}
 	s.fold(up("a", "2")...)
@@ -166,7 +166,7 @@ func TestMasterReturnsToTheNewestCopy(t *testing.T) {
 	}
 	stop := s.step("stop a failed owner").(*events.ReleaseRequested)
 	s.fold(&events.ReleaseAcknowledged{Assignment: stop.Assignment, Code: string(fault.Corrupt), Message: "its last try failed", At: s.now})
-	if said := s.state.Describe("d", s.now).Error; said != "" {
+	if said := s.state.Describe("d", s.now).Error.String(); said != "" {
 		t.Errorf("a's error is shown for the directory: %q", said)
 	}
 	s.acknowledge(s.step("acquire"), fault.Corrupt)

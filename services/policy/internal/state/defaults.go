@@ -8,6 +8,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 )
@@ -46,7 +48,7 @@ func (s *State) CheckPoolSettings(r api.PoolSettings) error {
 
 // PoolWarnings lists the effects of a change of a pool's settings that may surprise an operator. replicas is the number
 // of NATS servers that store the site's streams.
-func (s *State) PoolWarnings(r api.PoolSettings, replicas int) (all []string) {
+func (s *State) PoolWarnings(r api.PoolSettings, replicas int) (all []prose.Text) {
 	if r.Masters == nil {
 		return nil
 	}
@@ -55,7 +57,7 @@ func (s *State) PoolWarnings(r api.PoolSettings, replicas int) (all []string) {
 	want := Cluster{DefaultMasters: *r.Masters}
 	got := want.fitDefault(nodes)
 	if got.Masters < want.DefaultMasters {
-		all = append(all, fmt.Sprintf("the site has %s: new directories get %s until it has %d",
+		all = append(all, prose.Sprintf("the site has %s: new directories get %s until it has %d",
 			Plural(nodes, "node", "nodes"), got, want.DefaultMasters))
 	}
 
@@ -66,10 +68,10 @@ func (s *State) PoolWarnings(r api.PoolSettings, replicas int) (all []string) {
 		}
 	}
 	if others > 0 {
-		all = append(all, fmt.Sprintf("this applies to new directories, and the pool has %s with another number of masters: change each with `%s`",
+		all = append(all, prose.Sprintf("this applies to new directories, and the pool has %s with another number of masters: change each with `%s`",
 			Plural(others, "directory", "directories"), hints.Command("cluster", "set", r.Pool+"/DIR", "--masters", fmt.Sprint(*r.Masters))))
 	}
-	return append(all, got.Warnings(replicas)...)
+	return append(all, lists.Map(got.Warnings(replicas), prose.Plain)...)
 }
 
 // DefaultMasters returns the default that a new directory of a pool gets. Zero means one master.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -146,14 +147,13 @@ func (s *State) Describe(id events.DirectoryID, now events.Instant) api.Director
 
 	out.Error = s.whyNameIsBlocked(v.d)
 	if f := v.a.Owner.Failure; f != nil && (decision.Status != Associated || v.owner.failure() != nil) {
-		out.Error = f.Message
-		out.Diagnosis = hints.DecodeDiagnosis(f.Diagnosis)
+		out.Error, out.Diagnosis = hints.Decode(f.Code, f.Message, f.Diagnosis)
 		if node := v.deadNodeWithNewestCopy(); node != "" {
 			// Drop the failed node's hint. That node is unaware of the newest copy, and the replica that it suggests may have
 			// less data.
-			why := cmp.Or(out.Diagnosis.OrRead(f.Message).Cause, f.Message)
+			why := cmp.Or(out.Diagnosis.Cause, out.Error)
 			out.Diagnosis = &hints.Diagnosis{Kind: string(f.Code)}
-			out.Error = why + "; the newest copy is at node " + node + ", which does not run its journal service: start it"
+			out.Error = prose.Sprintf("%s; the newest copy is at node %s, which does not run its journal service: start it", why, node)
 		}
 	}
 	return out

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 )
 
@@ -207,7 +208,7 @@ func (s *State) withoutRemoved(o Offer) Offer {
 // This happens if d is an ended replica (its primary has removed the directory) that an operator chose to keep, lies in
 // a tree that the site follows as a whole, and cannot be renamed. An ended replica that is not kept gets no
 // explanation, because it raises a warning anyway.
-func (s *State) whyNameIsBlocked(d *Directory) string {
+func (s *State) whyNameIsBlocked(d *Directory) prose.Text {
 	if !d.HasEnded() || !d.Settings.Ended.Kept {
 		return ""
 	}
@@ -216,7 +217,7 @@ func (s *State) whyNameIsBlocked(d *Directory) string {
 	}
 	_, tree := s.Trees.Containing(d.Name)
 	if _, err := s.Rename(d, 0); err != nil && tree.Followed {
-		return "no new directory of its name is mirrored, because this copy cannot be renamed: " + err.Error()
+		return prose.Sprintf("no new directory of its name is mirrored, because this copy cannot be renamed: %s", err)
 	}
 	return ""
 }

@@ -1,11 +1,11 @@
 package state
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 )
@@ -49,8 +49,8 @@ func (d *Directory) Keep(removed bool, now events.Instant) events.Fact {
 }
 
 // KeptText says what can be done with the kept copy of a removed replica.
-func KeptText(name events.DirectoryName) string {
-	return fmt.Sprintf("the replica was removed here, and its copy is kept: %s", hints.Kept(name))
+func KeptText(name events.DirectoryName) prose.Text {
+	return prose.Sprintf("the replica was removed here, and its copy is kept: %s", hints.Kept(name))
 }
 
 // PrimaryMayBeLost reports whether a directory's primary may have been lost, given each peer's account of the

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quorum"
 	"tidemark/internal/proto/api"
 )
@@ -237,7 +238,7 @@ func (c *clusterView) apiMembers() []api.Member {
 	for i, m := range c.members {
 		all[i] = api.Member{
 			Node: m.node, Follower: c.v.s.followerName(m.node), Zone: c.v.s.zone(m.node), Role: m.role,
-			Position: m.position, State: m.state, Error: m.err, Leaving: m.leaving, Removed: c.v.s.Retired[m.node],
+			Position: m.position, State: m.state, Error: prose.Read(m.err), Leaving: m.leaving, Removed: c.v.s.Retired[m.node],
 		}
 	}
 	return all

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 )
@@ -43,7 +44,7 @@ type OfferDecision struct {
 	// NeedsHistory is set if the decision must wait for the peers to report their histories.
 	NeedsHistory bool
 	// Reason explains why it is not followed. NeedsAction is set if it is wanted and an operator must intervene.
-	Reason      string
+	Reason      prose.Text
 	NeedsAction bool
 	// RemovedHere is as in [api.AvailableDirectory].
 	RemovedHere bool
@@ -70,19 +71,19 @@ func (s *State) classifyFree(o Offer) OfferDecision {
 		return OfferDecision{Reason: "it was not requested"}
 	case s.Trees.Excluded[o.Name]:
 		addAgain := hints.Command("mirror", "add", o.Name.String())
-		return OfferDecision{RemovedHere: true, Reason: api.ReasonRemovedHere + ": `" + addAgain + "` follows it again"}
+		return OfferDecision{RemovedHere: true, Reason: "it was removed here: `" + addAgain + "` follows it again"}
 	case s.isOrphaned(o):
-		return OfferDecision{RemovedHere: true, Reason: api.ReasonRemovedHere + ", where it came from, and is primary nowhere"}
+		return OfferDecision{RemovedHere: true, Reason: "it was removed here, where it came from, and is primary nowhere"}
 	case pool == nil:
-		return OfferDecision{Reason: NoPoolError(o.Name.Pool).Error()}
+		return OfferDecision{Reason: prose.Of(NoPoolError(o.Name.Pool))}
 	case pool.CheckCanFollow(o.Name.Pool) != nil:
-		return OfferDecision{Reason: pool.CheckCanFollow(o.Name.Pool).Error()}
+		return OfferDecision{Reason: prose.Of(pool.CheckCanFollow(o.Name.Pool))}
 	}
 	have := o.Copies
 	if tree.Peer != "" {
 		have = slices.DeleteFunc(slices.Clone(have), func(d OfferedCopy) bool { return d.Peer.Peer != tree.Peer })
 		if len(have) == 0 {
-			return OfferDecision{Reason: "site " + pool.nameOf(tree.Peer) + " has none of this name, and the tree is followed from there"}
+			return OfferDecision{Reason: prose.Sprintf("site %s has none of this name, and the tree is followed from there", pool.nameOf(tree.Peer))}
 		}
 	}
 	requireHistory := tree.Peer != "" && len(pool.Peers) > 1
@@ -123,12 +124,12 @@ func chooseAmong(name events.DirectoryName, have []OfferedCopy, requireHistory b
 		case d.Err == nil:
 			return OfferDecision{NeedsHistory: true, Reason: "it is checked next"}
 		case d.Role == events.Master || requireHistory:
-			return OfferDecision{Reason: "which directory site " + d.Peer.Site + " means is not known yet: " + d.Err.Error(), NeedsAction: true}
+			return OfferDecision{Reason: prose.Sprintf("which directory site %s means is not known yet: %s", d.Peer.Site, d.Err), NeedsAction: true}
 		}
 	}
 	history, err := ChooseHistory(name, "", known)
 	if err != nil {
-		return OfferDecision{Reason: err.Error(), NeedsAction: true}
+		return OfferDecision{Reason: prose.Of(err), NeedsAction: true}
 	}
 	return OfferDecision{Add: true, History: history}
 }
@@ -292,7 +293,7 @@ func (s *State) Available(pool string, offers []Offer, listings []*Listing) api.
 	}
 	for _, a := range listings {
 		if a.Err != nil {
-			out.Directories = append(out.Directories, api.AvailableDirectory{Site: a.Peer.Site, Followers: []string{}, Error: a.Err.Error()})
+			out.Directories = append(out.Directories, api.AvailableDirectory{Site: a.Peer.Site, Followers: []string{}, Error: prose.Of(a.Err)})
 		}
 	}
 	for _, at := range s.Trees.FollowedRoots(pool) {

@@ -122,7 +122,7 @@ func TestMasterReturnsFromACopy(t *testing.T) {
 	s.step("map")
 	s.acknowledge(s.step("release"), "")
 	s.acknowledge(s.step("acquire"), fault.NotReady)
-	if d := s.state.Describe("d", s.now); !strings.Contains(d.Error, "the newest copy is at node a") {
+	if d := s.state.Describe("d", s.now); !strings.Contains(d.Error.String(), "the newest copy is at node a") {
 		t.Errorf("shown as %+v", d)
 	}
 	s.fold(up("a", "2")...)

@@ -145,7 +145,7 @@ func TestWhichDirectoryOfATree(t *testing.T) {
 		s.fold(&events.DirectoryCreated{Directory: "gone", Pool: "p", Path: "/gone"}, &events.DirectoryForgotten{Directory: "gone", Pool: "p"})
 		s.fold(treeAt("/", c.peer))
 		got := s.classifies("/d", c.have...)
-		if !strings.Contains(got.Reason, c.want.Reason) || c.want.Reason == "" && got.Reason != "" {
+		if !strings.Contains(got.Reason.String(), c.want.Reason.String()) || c.want.Reason == "" && got.Reason != "" {
 			t.Errorf("%s: it says %q, want %q", what, got.Reason, c.want.Reason)
 		}
 		got.Reason = c.want.Reason
@@ -169,7 +169,7 @@ func TestTakenNamesOfATree(t *testing.T) {
 		t.Errorf("what is followed: %+v", v)
 	}
 	s.fold(&events.MirrorDisabled{Pool: "p"})
-	if v := s.classifies("/new"); v.Add || !strings.Contains(v.Reason, "mirroring") {
+	if v := s.classifies("/new"); v.Add || !strings.Contains(v.Reason.String(), "mirroring") {
 		t.Errorf("while mirroring is off: %+v", v)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/host"
 	"tidemark/internal/host/followers"
 	"tidemark/internal/proto/api"
@@ -94,7 +95,7 @@ func (st *Status) describe() api.Status {
 	s.Broken = s.State == string(Errored) && errors.As(st.err, new(BrokenError))
 	s.FullDisk = diskspace.FullDisk(full)
 	if full != nil && s.Error == "" {
-		s.Error = cmp.Or(s.FullDisk, "the journal at this site is full: following waits until it can be trimmed")
+		s.Error = prose.Plain(cmp.Or(s.FullDisk, "the journal at this site is full: following waits until it can be trimmed"))
 	}
 	primary := st.Primary.snapshot()
 	s.Primary = primary.primary()
@@ -160,7 +161,7 @@ func (st *Status) describeProblems(h *primaryState, tag *events.TagClaimed, s *a
 	s.Split = st.blockage.split
 	if s.Split != nil && (s.State == string(Stopped) || s.State == string(Errored)) {
 		s.State = string(SplitBrain) // until an attempt finds otherwise
-		s.Error = host.SplitSummary(s.Split)
+		s.Error = prose.Plain(host.SplitSummary(s.Split))
 	}
 	unreached := len(siteErrors(st.err)) > 0 && !errors.As(st.err, new(*SplitError))
 	// Without contact, guests may have started at the other site unnoticed. The advice on which side to give up must
@@ -202,7 +203,7 @@ func (st *Status) describeHalt(s *api.Status) {
 		s.Place = st.queue.Ahead(st.dir.ID) + 1
 		// A retry that got this far has succeeded, so the state and the error of the previous attempt are not shown.
 		s.State = string(st.state)
-		s.Error = api.QueuedText(s.Place)
+		s.Error = prose.Plain(api.QueuedText(s.Place))
 	}
 }
 

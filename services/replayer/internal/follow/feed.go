@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/proto/api"
@@ -41,7 +42,7 @@ func reopenFeed(ctx context.Context, src *Source, cause error, open func() (*fee
 		case errors.Is(err, ErrReconnect):
 			return nil, err
 		case !transient, time.Since(began) > src.Timeouts.Handover, src.Ended.Err() != nil:
-			return nil, fmt.Errorf("site %s: %w: %s", src.Site, ErrReconnect, err.Error()) // the selection classifies the error
+			return nil, prose.Errorf("site %s: %w: %s", src.Site, ErrReconnect, err) // the selection classifies the error
 		}
 		wait.Sleep(ctx, handoverRetryInterval)
 	}

@@ -13,6 +13,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
@@ -26,9 +27,11 @@ type SiteError struct {
 	Err  error
 }
 
-// Error names the site and its address, which the cause does not.
-func (e SiteError) Error() string {
-	return fmt.Sprintf("site %s at %s: %v", e.Peer.Site, redact.URL(e.Peer.URL), hints.WithoutForeignCommands(e.Unwrap()))
+func (e SiteError) Error() string { return e.Text().String() }
+
+// Text names the site and its address, which the cause does not.
+func (e SiteError) Text() prose.Text {
+	return prose.Sprintf("site %s at %s: %v", e.Peer.Site, redact.URL(e.Peer.URL), hints.WithoutForeignCommands(e.Unwrap()))
 }
 
 // Unwrap returns the cause, with its remedy.
@@ -87,7 +90,7 @@ func outageOf(err error, silent bool, primary, source string) *api.Outage {
 	slices.SortFunc(failed, func(a, b SiteError) int { return strings.Compare(a.Peer.Site, b.Peer.Site) })
 	for _, e := range failed {
 		if isSilence(e.Err) {
-			return &api.Outage{Site: e.Peer.Site, Cause: redact.URL(e.Peer.URL) + ": " + peers.Cause(e.Err)}
+			return &api.Outage{Site: e.Peer.Site, Cause: prose.Sprintf("%s: %s", redact.URL(e.Peer.URL), peers.Cause(e.Err))}
 		}
 	}
 	switch {
@@ -137,7 +140,7 @@ func (st *Status) describeOutage(h *primaryState, tag *events.TagClaimed, s *api
 	absence := cmp.Or(st.inquiries[s.Outage.Site].absence, st.primaryNowReplica(h, tag))
 	if absence != nil && st.state != Resyncing {
 		s.State = string(Errored)
-		s.Error = absence.Error()
+		s.Error = prose.Of(absence)
 		s.Outage = nil
 		s.Absent = true
 		s.Primary = ""

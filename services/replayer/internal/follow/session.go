@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/feed"
@@ -61,7 +62,7 @@ func (s *Session) Run(ctx context.Context) error {
 		s.Bookmark.mismatch = events.Mark{}
 	} else if end := s.Copy.Applier.Marks().Logged; !end.Same(s.Bookmark.mismatch) {
 		s.Bookmark.mismatch = end
-		return fmt.Errorf("%w: %s", ErrReconnect, err.Error())
+		return prose.Errorf("%w: %s", ErrReconnect, err)
 	}
 	return err
 }

@@ -144,7 +144,7 @@ func Remove(ctx context.Context, dir *follow.Directory, lost LostJournals) error
 		err = errors.Join(err, old.Close())
 	}
 	if err != nil {
-		return fault.New(fault.NotReady, "the copy of %s here is not deleted yet: %s", dir.Name, err.Error())
+		return fault.New(fault.NotReady, "the copy of %s here is not deleted yet: %s", dir.Name, err)
 	}
 	return dir.RemoveSpare(keep)
 }

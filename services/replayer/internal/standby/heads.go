@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -102,7 +103,7 @@ func (h *OwnerHeads) queryOwner(ctx context.Context) (api.Status, error) {
 // noOwner returns [errUnavailable] with the text of cause. It drops the error code of cause, which does not describe
 // the copy.
 func noOwner(cause error) error {
-	return fmt.Errorf("%w for the owner: %s", errUnavailable, cause.Error())
+	return prose.Errorf("%w for the owner: %s", errUnavailable, cause)
 }
 
 // recoverLostHead asks the owner how far the journal reaches, if the owner's last report of that (a head) seems to have
@@ -147,7 +148,7 @@ func classifyReadError(err error) error {
 	if err == nil || applier.IsJournalError(err) || errors.Is(err, errJournalLost) {
 		return err
 	}
-	return fmt.Errorf("%w for the journal: %s", errUnavailable, err.Error())
+	return prose.Errorf("%w for the journal: %s", errUnavailable, err)
 }
 
 // locate opens the site's journal, finds the sequence number at which the journal continues the newly opened store r,

@@ -14,6 +14,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/scrub"
@@ -346,7 +347,7 @@ func (sb *Standby) describe(context.Context) (api.Status, error) {
 	blocked, caughtUp := sb.health.blockedBy, sb.health.caughtUp
 	sb.health.mu.Unlock()
 	if cause := cmp.Or(blocked, health.Cause); cause != nil {
-		s.Error = cause.Error()
+		s.Error = prose.Of(cause)
 	}
 
 	own := sb.Status.Copy()
@@ -408,7 +409,7 @@ func (sb *Standby) ServedCopy() (*follow.Copy, error) {
 	case events.CopyAbsent:
 		return nil, errors.Join(fault.New(fault.NotReady, "the copy of %s here is not complete yet: %w", sb.Dir.Name, errAbsent), nbd.ErrWithheld)
 	case events.CopyFaulty:
-		return nil, fault.New(fault.NotReady, "the copy of %s here is being repaired; read at another node: %s", sb.Dir.Name, v.Cause.Error())
+		return nil, fault.New(fault.NotReady, "the copy of %s here is being repaired; read at another node: %s", sb.Dir.Name, v.Cause)
 	default:
 		return nil, fault.New(fault.NotReady, "the copy of %s here is not open yet", sb.Dir.Name)
 	}

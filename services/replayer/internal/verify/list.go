@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -30,7 +31,7 @@ type view struct {
 	skipped         atomic.Bool // it was removed meanwhile, or a side has quarantined it
 }
 
-func (w *view) mismatch(side api.DamagedSide, detail string) api.Mismatch {
+func (w *view) mismatch(side api.DamagedSide, detail prose.Text) api.Mismatch {
 	return api.Mismatch{Image: w.image, Snapshot: w.snapshot, Damaged: side, Detail: detail}
 }
 
@@ -61,7 +62,7 @@ func (v *verification) storeViews() []store.View {
 
 // skipQuarantined reports a mismatch for an image that one side has quarantined, and for each of its snapshots. They
 // are not compared.
-func (v *verification) skipQuarantined(image events.ImageID, side api.DamagedSide, why string) {
+func (v *verification) skipQuarantined(image events.ImageID, side api.DamagedSide, why prose.Text) {
 	for _, w := range v.views {
 		if w.Image == image && !w.skipped.Swap(true) {
 			v.addMismatch(w.mismatch(side, why))
@@ -96,7 +97,7 @@ func (v *verification) list(ctx context.Context, start source.VerifyCursor, into
 		return next, err
 	}
 	for image, why := range page.Quarantined {
-		v.skipQuarantined(image, api.DamagedSource, why)
+		v.skipQuarantined(image, api.DamagedSource, prose.Plain(why))
 	}
 	for _, o := range page.Objects {
 		if o.View < 0 || o.View >= len(v.views) {

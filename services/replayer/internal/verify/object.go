@@ -3,10 +3,10 @@ package verify
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -130,7 +130,7 @@ func (c *comparison) request() api.VerifyObjectRequest {
 }
 
 // mismatch returns a mismatch of the whole object.
-func (c *comparison) mismatch(side api.DamagedSide, detail string) api.Mismatch {
+func (c *comparison) mismatch(side api.DamagedSide, detail prose.Text) api.Mismatch {
 	m := c.view.mismatch(side, detail)
 	m.Object = c.index
 	m.Offset = c.index * c.view.objectSize
@@ -147,7 +147,7 @@ func (c *comparison) reportMismatch(ctx context.Context, first digestPair) error
 	}
 	if !m.aligned {
 		c.addMismatch(c.mismatch(api.DamagedUnknown,
-			fmt.Sprintf("it has version %v here, and never had the source's version %v; %s", m.local.Version, m.source.Version, needsResync)))
+			prose.Sprintf("it has version %v here, and never had the source's version %v; %s", m.local.Version, m.source.Version, needsResync())))
 		return nil
 	}
 	blocks := m.differing()

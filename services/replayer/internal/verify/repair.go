@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -26,7 +27,7 @@ const (
 // repairObject repairs the blocks in which the digests m differ, at the replica or at the source, and compares the
 // object again. It tries a few times, because the object may be written meanwhile. It returns why the object still
 // differs, or "" if both sides are now equal.
-func (c *comparison) repairObject(ctx context.Context, m digestPair) (why string, err error) {
+func (c *comparison) repairObject(ctx context.Context, m digestPair) (why prose.Text, err error) {
 	for range repairTries {
 		failure := c.applyRemedies(ctx, &m)
 		if fault.CodeOf(failure) == fault.Timeout {
@@ -39,19 +40,19 @@ func (c *comparison) repairObject(ctx context.Context, m digestPair) (why string
 		blocks := m.differing()
 		switch {
 		case !m.aligned:
-			return "its versions differ from the source's; " + needsResync, nil
+			return "its versions differ from the source's; " + needsResync(), nil
 		case len(blocks) == 0:
 			return "", nil
 		case errors.Is(failure, store.ErrNotRepairable):
-			return fmt.Sprintf("%v; %s", failure, needsResync), nil
+			return prose.Sprintf("%v; %s", failure, needsResync()), nil
 		case failure != nil:
-			why = failure.Error()
+			why = prose.Of(failure)
 		// All differing blocks are good here and unproven at the source. No repair may replace them, so do not try
 		// again.
 		case m.needing(leave).Count() == len(blocks):
-			return m.states(blocks[0]).obstacle(), nil
+			return prose.Plain(m.states(blocks[0]).obstacle()), nil
 		default:
-			why = m.states(blocks[0]).obstacle()
+			why = prose.Plain(m.states(blocks[0]).obstacle())
 		}
 	}
 	return why, nil

@@ -19,9 +19,11 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/services/replayer/internal/follow"
@@ -67,7 +69,7 @@ func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRe
 	defer vr.busy.Store(false)
 	if !own.Consistent() || vr.status.IsIn(follow.Resyncing) {
 		return api.Verified{}, fault.New(fault.NotReady,
-			"the copy of %s here is not complete yet: verify it when `tidemark mirror status` shows it as replaying", vr.dir.Name)
+			"the copy of %s here is not complete yet: verify it when `%s` shows it as replaying", vr.dir.Name, hints.Command("mirror", "status"))
 	}
 	if _, err := vr.status.Source(); errors.Is(err, follow.ErrPaused) {
 		return api.Verified{}, fmt.Errorf("verify %s: %w", vr.dir.Name, err)
@@ -180,7 +182,7 @@ func (v *verification) run(ctx context.Context) error {
 	v.found.Snapshots = len(outline.Snapshots)
 	v.views = viewsOf(outline)
 	for _, image := range v.own.Store.QuarantinedImages() {
-		v.skipQuarantined(image.ID, api.DamagedReplica, "it is quarantined here; "+needsResync)
+		v.skipQuarantined(image.ID, api.DamagedReplica, "it is quarantined here; "+needsResync())
 	}
 	v.views = slices.DeleteFunc(v.views, func(w *view) bool { return w.skipped.Load() })
 
@@ -248,12 +250,14 @@ func (v *verification) compareOutline(ctx context.Context) (store.Outline, error
 
 func (v *verification) addDifferences(differences []store.Difference) {
 	for _, d := range differences {
-		v.addMismatch(api.Mismatch{Image: d.Image, Snapshot: d.Snapshot, Damaged: api.DamagedUnknown, Detail: d.What + "; " + needsResync})
+		v.addMismatch(api.Mismatch{Image: d.Image, Snapshot: d.Snapshot, Damaged: api.DamagedUnknown, Detail: prose.Sprintf("%s; %s", d.What, needsResync())})
 	}
 }
 
-// needsResync is the hint for a difference that a repair cannot fix.
-const needsResync = "this cannot be repaired here: see `tidemark mirror resync`"
+// needsResync returns the hint for a difference that a repair cannot fix.
+func needsResync() prose.Text {
+	return "this cannot be repaired here: see `" + hints.Command("mirror", "resync") + "`"
+}
 
 // common returns the images and snapshots of local that remote has too.
 func common(local, remote store.Outline) store.Outline {

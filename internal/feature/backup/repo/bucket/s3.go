@@ -242,7 +242,7 @@ func (s *s3) explain(err error) (temporary bool, _ error) {
 		case errors.Is(err, os.ErrDeadlineExceeded):
 			return true, fault.New(fault.Timeout, "%s has not answered for %s", s.endpoint, s.timeouts.Stall)
 		}
-		return true, fault.New(fault.Timeout, "%s cannot be reached: %s", s.endpoint, redact.Error(err).Error())
+		return true, fault.New(fault.Timeout, "%s cannot be reached: %s", s.endpoint, redact.Error(err))
 	}
 
 	said := fmt.Sprintf("%.260q", answer.Code+": "+answer.Message) // it may be a page of HTML, or worse

@@ -1,8 +1,10 @@
-package hints
+package check
 
 import (
 	"fmt"
 	"testing"
+
+	"tidemark/internal/proto/hints"
 )
 
 func TestFirstLine(t *testing.T) {
@@ -15,8 +17,8 @@ func TestFirstLine(t *testing.T) {
 		"see `tidemark decode < FILE`":                           "see `tidemark decode < FILE`[]",
 		"vms/my tidemark status is full":                         "vms/my tidemark status is full[]",
 	} {
-		before, steps := FirstLine(text)
-		if got := fmt.Sprint(before, []Step(steps)); got != want {
+		before, steps := firstLine(text)
+		if got := fmt.Sprint(before, []hints.Step(steps)); got != want {
 			t.Errorf("%q: %q, want %q", text, got, want)
 		}
 	}

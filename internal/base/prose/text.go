@@ -1,0 +1,127 @@
+// Package prose has the text of errors, conditions and notes, in which the quoted commands are still values.
+//
+// A service knows neither the reader's keys nor the reader's contexts. So a [Text] keeps each [Command] apart from the words
+// around it, through wrapped errors and across requests. The program that shows it completes the commands with
+// [Text.Replace], and renders it once. What only looks like a command, such as a user's name for an image, stays as it is.
+package prose
+
+import (
+	"iter"
+	"strings"
+
+	"tidemark/internal/base/lists"
+)
+
+// Text is words and commands. It is a string so that texts can be compared and joined with +, and a constant is one.
+// Convert other strings with [Plain], and render with [Text.String]: a conversion would show the encoding, in which each
+// command stands between two marks, and two marks alone stand for the mark itself.
+type Text string
+
+// String is the constraint of a parameter that takes plain words, or a text.
+type String interface{ string | Text }
+
+const mark = "\x00"
+
+// Plain returns a text without commands.
+func Plain(words string) Text { return Text(strings.ReplaceAll(words, mark, mark+mark)) }
+
+// Join joins texts with a separator.
+func Join(texts []Text, separator Text) Text {
+	var all strings.Builder
+	for i, t := range texts {
+		if i > 0 {
+			all.WriteString(string(separator))
+		}
+		all.WriteString(string(t))
+	}
+	return Text(all.String())
+}
+
+// part is either words or a command.
+type part struct {
+	Words   string   `json:"words,omitempty"`
+	Command *Command `json:"command,omitempty"`
+}
+
+func (p part) text() Text {
+	if p.Command != nil {
+		return p.Command.Text()
+	}
+	return Plain(p.Words)
+}
+
+func (t Text) parts() iter.Seq[part] {
+	return func(yield func(part) bool) {
+		for rest := string(t); rest != ""; {
+			var p part
+			if encoded, marked := strings.CutPrefix(rest, mark); marked {
+				encoded, rest, _ = strings.Cut(encoded, mark)
+				if p.Command = decodeCommand(encoded); p.Command == nil {
+					p.Words = mark + encoded
+				}
+			} else {
+				p.Words, _, _ = strings.Cut(rest, mark)
+				rest = rest[len(p.Words):]
+			}
+			if !yield(p) {
+				return
+			}
+		}
+	}
+}
+
+// Commands returns the commands that the text quotes.
+func (t Text) Commands() (all []Command) {
+	for p := range t.parts() {
+		if p.Command != nil {
+			all = append(all, *p.Command)
+		}
+	}
+	return all
+}
+
+// Replace returns the text with what f returns in place of each command.
+func (t Text) Replace(f func(Command) Text) Text {
+	var all []Text
+	for p := range t.parts() {
+		if p.Command != nil {
+			all = append(all, f(*p.Command))
+		} else {
+			all = append(all, Plain(p.Words))
+		}
+	}
+	return Join(all, "")
+}
+
+// TrimPrefix returns the text without some words at its start, if it has them.
+func (t Text) TrimPrefix(words string) Text {
+	return Text(strings.TrimPrefix(string(t), string(Plain(words))))
+}
+
+// Rename returns the text with other names in its words and in its commands' arguments.
+func (t Text) Rename(names *strings.Replacer) Text {
+	var all []Text
+	for p := range t.parts() {
+		p.Words = names.Replace(p.Words)
+		if p.Command != nil {
+			p.Command.Words = lists.Map(p.Command.Words, names.Replace)
+		}
+		all = append(all, p.text())
+	}
+	return Join(all, "")
+}
+
+// String renders the text. Each command names its site as it does by itself.
+func (t Text) String() string {
+	if !strings.Contains(string(t), mark) {
+		return string(t)
+	}
+	var out strings.Builder
+	for p := range t.parts() {
+		out.WriteString(p.Words)
+		if p.Command != nil {
+			out.WriteString(p.Command.String())
+		}
+	}
+	return out.String()
+}
