@@ -65,7 +65,7 @@ func TestWhichStepsRun(t *testing.T) {
 	}
 	for line := range strings.Lines(string(steps)) {
 		name, _, _ := strings.Cut(line, "()")
-		if step, ok := strings.CutPrefix(name, "step_"); ok && !slices.Contains(slices.Concat(gate, full, release, []string{"ceph", "sim_bugs"}), step) {
+		if step, ok := strings.CutPrefix(name, "step_"); ok && !slices.Contains(slices.Concat(gate, full, release), step) {
 			t.Errorf("no run has step %s", step)
 		}
 	}

@@ -258,7 +258,7 @@ func hasRemoteReplica(s api.Status) bool {
 }
 
 // LaggingSites returns notes on the pool's other sites that have not received a demotion within [demotionGrace].
-func (c *Client) LaggingSites(ctx context.Context, d api.Directory) []string {
+func (c *Client) LaggingSites(ctx context.Context, d api.Directory) []prose.Text {
 	ctx, cancel := context.WithTimeout(ctx, 3*demotionGrace)
 	defer cancel()
 	status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
@@ -280,15 +280,14 @@ func (c *Client) LaggingSites(ctx context.Context, d api.Directory) []string {
 
 // laggingNotes returns a note for each other site that cannot yet be promoted without force, because its replica has
 // not reached end or its state is not known. end is the last position in the demoted primary's journal.
-func laggingNotes(copies []api.PeerCopy, end events.Mark) []string {
-	var notes []string
+func laggingNotes(copies []api.PeerCopy, end events.Mark) (notes []prose.Text) {
 	for _, p := range copies {
 		switch {
 		case p.Other: // a different directory of the same name
 		case p.Error != "":
-			notes = append(notes, fmt.Sprintf("whether site %s has everything is not known: %s", p.Site, p.Error))
+			notes = append(notes, prose.Sprintf("whether site %s has everything is not known: %s", p.Site, p.Error))
 		case p.Role == events.Slave && p.Position.Position < end.Position:
-			notes = append(notes, fmt.Sprintf("site %s has it up to %s, and has yet to get everything up to %s: it can be promoted then",
+			notes = append(notes, prose.Sprintf("site %s has it up to %s, and has yet to get everything up to %s: it can be promoted then",
 				p.Site, p.Position.Position, end.Position))
 		}
 	}

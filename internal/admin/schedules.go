@@ -116,7 +116,7 @@ func (c *Client) AwaitTreeSchedule(ctx context.Context, tree Scope, name string,
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
 	defer cancel()
-	why := map[events.DirectoryID]string{}
+	why := map[events.DirectoryID]prose.Text{}
 	for {
 		answers := CallHosts(ctx, c, pending, api.DirectoryStatus)
 		pending = nil
@@ -126,7 +126,7 @@ func (c *Client) AwaitTreeSchedule(ctx context.Context, tree Scope, name string,
 			if err != nil || !done {
 				pending = append(pending, a.Directory)
 				if err != nil && ctx.Err() == nil {
-					why[a.Directory.ID] = ": " + err.Error()
+					why[a.Directory.ID] = ": " + prose.Of(err)
 				}
 			} else if warning != "" {
 				warnings = append(warnings, prose.Sprintf("%s: %s", a.Directory.Name, warning))

@@ -281,7 +281,6 @@ func (c *Copy) Describe(s *api.Status) {
 	if record, ok := c.Store.Lookup(api.GuestImage); ok {
 		stored := guests.StoredIn(record.Metadata(), c.Dir.Name, s.Role)
 		s.Guest = c.Dir.Guests.Status(stored, s.Role, time.Now())
-		s.Contents.UnprotectedDisks = stored.Unprotected
 	}
 
 	AddConflicts(s, c.Conflicts.keptByResync())

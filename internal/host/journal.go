@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -69,7 +70,7 @@ func (j *Journal) status(ctx context.Context) (api.JournalState, error) {
 		Followers: []api.JournalFollower{},
 	}
 	if now.Cause != nil {
-		s.Error = now.Cause.Error()
+		s.Error = prose.Of(now.Cause)
 	}
 	for _, f := range now.Followers {
 		s.Followers = append(s.Followers, api.JournalFollowerOf(f, head))

@@ -120,12 +120,12 @@ func preferredSide(a, b *api.SplitSide) (keep *api.SplitSide, why string, sure b
 func (b SplitBrain) advise(s *api.Split, peer events.PeerAdded) {
 	ours := hints.Place{Site: b.Self.Site.Name, URL: b.Self.URL, Primary: b.Primary}
 	// Programs find a choice by the words that end its line.
-	const keeps = "keeps the history of "
+	const keeps = "keeps the history of %s"
 	if peer.SameSite {
 		s.Keep = s.Theirs.Site
 		s.Why = "a second copy at its primary's site is never promoted"
 		s.SetChoices(api.SplitChoice{Keep: s.Keep, Remedy: hints.Remedy{
-			Steps: hints.Line{hints.Resync(b.Name, ours, "")}, GivesUp: overview.GivenUp(s.Ours), Effect: prose.Sprintf("%s%s", keeps, peer.There(b.Name).String()),
+			Steps: hints.Line{hints.Resync(b.Name, ours, "")}, GivesUp: overview.GivenUp(s.Ours), Effect: prose.Sprintf(keeps, peer.There(b.Name)),
 		}})
 		return
 	}
@@ -140,7 +140,7 @@ func (b SplitBrain) advise(s *api.Split, peer events.PeerAdded) {
 	}
 	choice := func(keep, giveUp hints.Place, lost api.SplitSide) api.SplitChoice {
 		steps := hints.Keep(b.Name, keep, append([]hints.Place{giveUp}, others...)...)
-		r := hints.Remedy{Steps: steps, GivesUp: overview.GivenUp(lost), Effect: prose.Sprintf("%s%s", keeps, keep.Site)}
+		r := hints.Remedy{Steps: steps, GivesUp: overview.GivenUp(lost), Effect: prose.Sprintf(keeps, keep.Site)}
 		if b.Store != nil && b.Store.HasLocal() {
 			r.Effect += prose.Sprintf(", and deletes the content of local images at %s", giveUp.Site)
 		}

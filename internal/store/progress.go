@@ -48,7 +48,9 @@ const keyProvenance = "provenance"
 // provenance is what a store records about the bytes that it has from other copies.
 type provenance struct {
 	// Recorded is set once the store has taken data from another copy. Copied, From and Made are those of its [Origin].
-	Recorded  bool            `json:"recorded,omitempty"`
+	Recorded bool `json:"recorded,omitempty"`
+	// Inferred is set in its place by an upgrade, so that 0.6.0, which does not read Made, still infers the origin.
+	Inferred  bool            `json:"inferred,omitempty"`
 	Copied    events.Position `json:"copied,omitempty"`
 	From      string          `json:"from,omitempty"`
 	Made      events.Instant  `json:"made,omitzero"`

@@ -1,10 +1,12 @@
 package store
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 
 	"go.etcd.io/bbolt"
 
@@ -32,9 +34,20 @@ func (st *Store) upgrade() error {
 	return nil
 }
 
+// unlessDiskIsFull ignores a lack of space, for a step whose result is in memory already. The next opening repeats it. A
+// full disk must not keep a copy closed, because it may be opened only to be discarded.
+func unlessDiskIsFull(step func() error) func() error {
+	return func() error {
+		if err := step(); !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
+			return err
+		}
+		return nil
+	}
+}
+
 func (st *Store) upgradeSteps() []func() error {
 	// The format comes first, so that no release without checksums opens a store that has any.
-	return []func() error{st.upgradeFormat, st.upgradeProvenance, st.upgradeObjects}
+	return []func() error{st.upgradeFormat, unlessDiskIsFull(st.upgradeProvenance), unlessDiskIsFull(st.upgradeObjects)}
 }
 
 func (st *Store) upgradeFormat() error {
@@ -56,10 +69,10 @@ func (st *Store) upgradeFormat() error {
 // was created, unless the folder has been copied without its times since.
 func (st *Store) upgradeProvenance() error {
 	p := st.progress
-	if p.provenance.Recorded || p.reach == 0 {
+	if p.provenance.Recorded || p.provenance.Inferred || p.reach == 0 {
 		return nil
 	}
-	p.provenance.Recorded = true
+	p.provenance.Inferred = true
 	if !syncedBeforeFirstWrite(p) {
 		p.provenance.Copied = p.reach
 		p.provenance.From = p.onlyOwnerUpTo(p.reach)
@@ -98,12 +111,13 @@ func (st *Store) loadObject(d *decoder, l *layer, index uint64) *object {
 // upgradeObjects stores the records that loadObject has completed. It takes several transactions for many, so that each
 // reuses the pages that earlier ones have freed. A single one would need space for a second copy of all records.
 func (st *Store) upgradeObjects() error {
-	for records := range slices.Chunk(st.completed, bulkObjects) {
+	completed := st.completed
+	st.completed = nil
+	for records := range slices.Chunk(completed, bulkObjects) {
 		c := commit{objects: records}
 		if err := st.meta.update(func(tx *bbolt.Tx) error { return c.storeObjects(tx.Bucket([]byte(bucketObjects))) }); err != nil {
 			return err
 		}
 	}
-	st.completed = nil
 	return nil
 }

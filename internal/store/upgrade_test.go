@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 
@@ -245,4 +246,13 @@ func TestUpgradeSurvivesACrashAtEveryStep(t *testing.T) {
 		t.Errorf("%d records are still short", len(r.completed))
 	}
 	must(r.Close())
+}
+
+func TestUpgradeOfRecordsDoesNotNeedSpace(t *testing.T) {
+	for cause, fails := range map[error]bool{syscall.ENOSPC: false, syscall.EDQUOT: false, syscall.EIO: true} {
+		step := unlessDiskIsFull(func() error { return &os.PathError{Op: "write", Err: cause} })
+		if err := step(); (err != nil) != fails {
+			t.Errorf("%v: %v", cause, err)
+		}
+	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
@@ -133,7 +134,7 @@ type problemKey struct {
 }
 
 // treeProblems are the reasons why wanted directories are not followed.
-type treeProblems map[problemKey]string
+type treeProblems map[problemKey]prose.Text
 
 // problemsLoggedMax is how many new problems of one poll are logged individually.
 const problemsLoggedMax = 20
@@ -158,7 +159,7 @@ func (c treeProblems) logNew(log *slog.Logger, current treeProblems) {
 	}
 	if fresh > problemsLoggedMax {
 		log.Warn("more directories are not followed, though they lie in followed trees",
-			"see", hints.Command("mirror", "available"), "count", fresh-problemsLoggedMax)
+			"see", hints.Command("mirror", "available", "POOL"), "count", fresh-problemsLoggedMax)
 	}
 	clear(c)
 	maps.Copy(c, current)
@@ -174,7 +175,7 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 	listings := t.remote.ListPool(ctx, pool, false)
 	for _, listing := range listings {
 		if listing.Err != nil {
-			r.problems[problemKey{DirectoryName: poolKey.DirectoryName, site: listing.Peer.Site}] = listing.Err.Error()
+			r.problems[problemKey{DirectoryName: poolKey.DirectoryName, site: listing.Peer.Site}] = prose.Of(listing.Err)
 			continue
 		}
 		r.took = max(r.took, listing.Took)
@@ -183,7 +184,7 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 	offers := state.OffersOf(pool, listings)
 	// Handle the removed directories first, because that may free names for the new replicas below.
 	if err := t.ends.check(ctx, pool, listings, offers); err != nil && ctx.Err() == nil {
-		r.problems[poolKey] = err.Error()
+		r.problems[poolKey] = prose.Of(err)
 	}
 
 	// Requesting histories one by one is slow and may time out. The shuffle lets other directories go first next time.
@@ -197,7 +198,7 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 		r.added += added
 		if err != nil {
 			if ctx.Err() == nil {
-				r.problems[poolKey] = err.Error()
+				r.problems[poolKey] = prose.Of(err)
 			}
 			break
 		}
@@ -206,7 +207,7 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 	t.stateLog.View(func(st *state.State) {
 		for _, o := range offers {
 			if decision := st.ClassifyOffer(o); decision.NeedsAction {
-				r.problems[problemKey{DirectoryName: o.Name}] = decision.Reason.String()
+				r.problems[problemKey{DirectoryName: o.Name}] = decision.Reason
 			}
 		}
 	})

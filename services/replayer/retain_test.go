@@ -191,7 +191,9 @@ func TestNewVaultThatOutgrowsTheDiskStopsNoReplication(t *testing.T) {
 	r.change(1)
 	r.disk.refuses.Store(uint32(diskspace.Data))
 	close(proceed)
-	r.awaitRetention("the copy is given up", func(status api.Retention) bool { return status.Full == "" && strings.Contains(status.Error, "is full") })
+	r.awaitRetention("the copy is given up", func(status api.Retention) bool {
+		return status.Full == "" && strings.Contains(status.Error.String(), "is full")
+	})
 	r.disk.refuses.Store(0)
 	r.awaitRetention("it has a vault", healthy)
 }
@@ -206,7 +208,7 @@ func TestNewVaultSparesAFolderThatHasAppeared(t *testing.T) {
 	r.retain(24 * time.Second)
 	r.awaitPoint(2, 0)
 	r.awaitRetention("the folder is named", func(status api.Retention) bool {
-		return status.Active && strings.Contains(status.Error, "delete "+r.folder(1))
+		return status.Active && strings.Contains(status.Error.String(), "delete "+r.folder(1))
 	})
 	if err := os.Rename(r.folder(1), r.folder(1)+".gone"); err != nil {
 		t.Fatal(err)

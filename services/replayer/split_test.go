@@ -59,8 +59,8 @@ func demandSplit(t *testing.T, s *api.Split, common events.Position, ours, their
 		}
 	}
 	for i, keep := range []string{"west", "east"} { // at both sites
-		if i >= len(s.Resolve) || !strings.Contains(s.Resolve[i], " mirror resync --keep "+keep+" --keep-refused vms/prod # gives up ") ||
-			!strings.HasSuffix(s.Resolve[i], " # keeps the history of "+keep) {
+		if i >= len(s.Resolve) || !strings.Contains(s.Resolve[i].String(), " mirror resync --keep "+keep+" --keep-refused vms/prod # gives up ") ||
+			!strings.HasSuffix(s.Resolve[i].String(), " # keeps the history of "+keep) {
 			t.Errorf("to keep %s: %q", keep, s.Resolve)
 		}
 	}
@@ -102,7 +102,7 @@ func TestBothSidesWritten(t *testing.T) {
 	if s.State != string(follow.SplitBrain) || !strings.Contains(s.Error.String(), "diverged at "+common.String()) {
 		t.Errorf("%s: %s", s.State, s.Error)
 	}
-	if strings.Contains(s.Split.Resolve[0], "promote") || !strings.Contains(s.Split.Resolve[1], "mirror promote --force --keep east vms/prod &&") {
+	if strings.Contains(s.Split.Resolve[0].String(), "promote") || !strings.Contains(s.Split.Resolve[1].String(), "mirror promote --force --keep east vms/prod &&") {
 		t.Errorf("who is primary is not promoted, and who is none is: %q", s.Split.Resolve)
 	}
 	if ahead := s.Ahead; ahead == nil || !ahead.Known || ahead.Entries != two.Entries {

@@ -5,7 +5,6 @@ import (
 	"encoding/json/jsontext"
 	jsonv2 "encoding/json/v2"
 	"slices"
-	"strings"
 
 	"tidemark/internal/base/lists"
 )
@@ -16,8 +15,8 @@ func (t Text) MarshalText() ([]byte, error) { return []byte(t.String()), nil }
 // Marshal is [json.Marshal] for another process of Tidemark. A text that quotes a command, or seems to, is a list of its parts.
 func Marshal(value any) ([]byte, error) {
 	return jsonv2.Marshal(value, EncodeTexts(func(t Text) any {
-		if rendered := t.String(); !strings.Contains(rendered, program) {
-			return rendered
+		if !t.MayQuote() {
+			return t.String()
 		}
 		return slices.Collect(t.parts())
 	}))

@@ -7,6 +7,7 @@ package prose
 
 import (
 	"iter"
+	"slices"
 	"strings"
 
 	"tidemark/internal/base/lists"
@@ -70,15 +71,31 @@ func (t Text) parts() iter.Seq[part] {
 	}
 }
 
-// Commands returns the commands that the text quotes.
-func (t Text) Commands() (all []Command) {
+// And joins two commands of a line, so that the second runs only if the first has succeeded.
+const And = " && "
+
+// Lines returns the commands that the text quotes. Those that [And] joins are one line.
+func (t Text) Lines() (all [][]Command) {
+	var between string // the words since the last command
 	for p := range t.parts() {
-		if p.Command != nil {
-			all = append(all, *p.Command)
+		switch {
+		case p.Command == nil:
+			between += p.Words
+			continue
+		case between != And || all == nil:
+			all = append(all, nil)
 		}
+		all[len(all)-1] = append(all[len(all)-1], *p.Command)
+		between = ""
 	}
 	return all
 }
+
+// Commands returns the commands that the text quotes.
+func (t Text) Commands() []Command { return slices.Concat(t.Lines()...) }
+
+// MayQuote reports whether [Read] might find a command in the rendered text. If not, that string stands for the text.
+func (t Text) MayQuote() bool { return strings.Contains(t.String(), program+" ") }
 
 // Replace returns the text with what f returns in place of each command.
 func (t Text) Replace(f func(Command) Text) Text {

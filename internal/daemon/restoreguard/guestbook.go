@@ -17,7 +17,6 @@ import (
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/privatefile"
-	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
 )
@@ -177,8 +176,8 @@ func (b guestbook) changes(own map[string]string) []api.AccessChange {
 	for _, p := range b.Renewed {
 		if own[p.Name] != p.Key {
 			p.Key = own[p.Name]
-			do := "the restored key had been replaced, so there is a new one: give its file to the key's users"
-			all = append(all, api.AccessChange{Principal: p, Change: api.AccessRekeyed, Do: prose.Plain(do)})
+			const do = "the restored key had been replaced, so there is a new one: give its file to the key's users"
+			all = append(all, api.AccessChange{Principal: p, Change: api.AccessRekeyed, Do: do})
 		}
 	}
 	return all

@@ -131,7 +131,8 @@ var areas = map[string][]string{
 var stateImports = strings.Fields(`cmp crypto/sha256 crypto/subtle errors fmt iter maps net/url path slices strconv strings time
 	tidemark/events tidemark/internal/base/fault tidemark/internal/base/quorum tidemark/internal/base/redact
 	tidemark/internal/base/wait tidemark/internal/cluster/site tidemark/internal/mirror/peers tidemark/internal/proto/api
-	tidemark/internal/auth/grants tidemark/internal/proto/hints tidemark/internal/base/schedule`)
+	tidemark/internal/auth/grants tidemark/internal/proto/hints tidemark/internal/base/schedule
+	tidemark/internal/base/lists tidemark/internal/base/prose`)
 
 // areaOf returns the area of a package in internal, and "" for any other package.
 func areaOf(path string) string { return folderIn("internal/", path) }

@@ -144,7 +144,7 @@ func (r *Reports) add(report api.GuestReport, at time.Time) {
 	report.Gateway.Apart = plain(report.Gateway.Apart)
 	troubles := report.Troubles[:min(len(report.Troubles), troublesMax)]
 	report.Troubles = lists.Map(troubles, func(t api.GuestTrouble) api.GuestTrouble {
-		return api.GuestTrouble{Condition: plain(t.Condition), Detail: prose.Read(plain(t.Detail.String()))}
+		return api.GuestTrouble{Condition: plain(t.Condition), Detail: prose.Plain(plain(t.Detail.String()))}
 	})
 
 	r.mu.Lock()

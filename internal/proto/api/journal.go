@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/rpc"
 )
 
@@ -43,7 +44,7 @@ type Journal struct {
 // JournalState has the positions of a journal and of its followers.
 type JournalState struct {
 	State     string            `json:"state"` // of the directory
-	Error     string            `json:"error,omitempty"`
+	Error     prose.Text        `json:"error,omitempty"`
 	Minimum   events.Position   `json:"minimum"` // the first position that is still stored
 	Tag       events.Tag        `json:"tag"`
 	Entry     uint32            `json:"entry"`   // the last one logged in the tag

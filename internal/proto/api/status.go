@@ -321,8 +321,6 @@ type Contents struct {
 	// snapshot.
 	LastSnapshot    events.Instant `json:"last_snapshot_time,omitempty"`
 	WithoutSnapshot int            `json:"images_without_snapshot,omitempty"`
-	// UnprotectedDisks is the start of the value of [KeyUnprotectedDisks].
-	UnprotectedDisks string `json:"unprotected_disks,omitempty"`
 	// Gateways are the gateways and programs that a primary knows.
 	Gateways []ClientSummary `json:"gateways,omitempty"`
 }

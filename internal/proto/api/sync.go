@@ -119,7 +119,7 @@ type Split struct {
 	PromotedOver *PromotedOver `json:"promoted_over,omitempty"`
 	// Resolve lists the alternative command lines that resolve the split. Each names the site that it addresses.
 	// The one that is most likely wanted comes first.
-	Resolve []string `json:"resolve"`
+	Resolve []prose.Text `json:"resolve"`
 	// Choices are what Resolve shows.
 	Choices []SplitChoice `json:"choices,omitempty"`
 	// Keep is the site whose history the first line keeps. It is empty if an operator has to compare the sides first. Why
@@ -137,7 +137,7 @@ type SplitChoice struct {
 // SetChoices sets Choices and Resolve.
 func (s *Split) SetChoices(choices ...SplitChoice) {
 	s.Choices = choices
-	s.Resolve = lists.Map(choices, SplitChoice.String)
+	s.Resolve = lists.Map(choices, SplitChoice.Text)
 }
 
 // Period is the time from a first write to a last one, by the clocks of their writers.

@@ -2,6 +2,7 @@ package api
 
 import (
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/rpc"
 )
 
@@ -67,6 +68,6 @@ type Retention struct {
 	// Active is set while the replica has a vault that follows it.
 	Active bool `json:"active"`
 	// Full is why replication waits for space. Error is any other fault. Unless Active is set, no new points are retained.
-	Full  string `json:"full,omitempty"`
-	Error string `json:"error,omitempty"`
+	Full  string     `json:"full,omitempty"`
+	Error prose.Text `json:"error,omitempty"`
 }

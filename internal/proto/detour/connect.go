@@ -50,6 +50,9 @@ func ConnectWith(o nats.Options) (*nats.Conn, error) {
 		if err == nil || (!mayLackTLS && !o.RetryOnFailedConnect) {
 			return nc, err
 		}
+		if errors.Is(err, nats.ErrTLS) { // the server has TLS, so the retries must verify it with this configuration
+			return o.Connect()
+		}
 	}
 
 	trust := o.TLSConfig

@@ -8,6 +8,7 @@ import (
 	"syscall"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/prose"
 )
 
@@ -18,8 +19,6 @@ type Diagnosis struct {
 	// Cause is set with Remedies, if they were added to another error. It is the text of that one.
 	Cause    prose.Text `json:"cause,omitempty"`
 	Remedies Advice     `json:"remedies,omitempty"`
-	// Message is the error's whole text. Only a stored diagnosis has it, because the fact around that has only a string.
-	Message prose.Text `json:"message,omitempty"`
 }
 
 // advisedError is an error whose text quotes its remedies.
@@ -74,46 +73,57 @@ func (d *Diagnosis) HasErrno(errno syscall.Errno) bool {
 	return d != nil && strings.HasSuffix(d.Kind, fmt.Sprintf("/%d", errno))
 }
 
+// storedDiagnosis is a diagnosis in a fact. The fact has the error's message only as a string, so Message has its parts.
+type storedDiagnosis struct {
+	Diagnosis
+	Message json.RawMessage `json:"message,omitempty"`
+}
+
 // Encode returns the form in which a fact stores the diagnosis of an error. It is empty for nil.
 func Encode(err error) string {
-	d := Diagnose(err)
-	if d == nil {
+	if err == nil {
 		return ""
 	}
-	if message := prose.Of(err); strings.Contains(message.String(), "tidemark") {
-		d.Message = message
+	stored := storedDiagnosis{Diagnosis: *Diagnose(err)}
+	if message := prose.Of(err); message.MayQuote() && len(message) <= storedMessageBytesMax {
+		stored.Message, _ = prose.Marshal(message) // it has only strings
 	}
-	encoded, _ := prose.Marshal(d) // it has only strings
+	encoded, _ := json.Marshal(stored) // likewise
 	return string(encoded)
 }
 
+// storedMessageBytesMax leaves room for the remedies in what the notifier stores of a diagnosis.
+const storedMessageBytesMax = 1 << 10
+
 // Decode returns the text and the diagnosis of a stored error, from its code, its rendered message and what [Encode] has
 // returned. Releases up to 0.5.0 have stored no diagnosis, and 0.6.0 none with the message.
-func Decode(code fault.Code, message, encoded string) (prose.Text, *Diagnosis) {
-	var d Diagnosis
-	if json.Unmarshal([]byte(encoded), &d) != nil {
-		d = quotedIn(prose.Read(message))
-		d.Kind = string(code)
-	}
-	text := d.Message
-	if text == "" {
+func Decode(code fault.Code, message, encoded string) (text prose.Text, _ *Diagnosis) {
+	var stored storedDiagnosis
+	err := json.Unmarshal([]byte(encoded), &stored)
+	if json.Unmarshal(stored.Message, &text) != nil {
 		text = prose.Read(message)
 	}
-	d.Message = ""
-	return text, &d
+	if err != nil {
+		stored.Diagnosis = Diagnosis{Kind: string(code), Remedies: quotedIn(text)}
+		if cause, _, found := strings.Cut(message, "; or `"); found {
+			stored.Cause = prose.Read(cause)
+		}
+	}
+	return text, &stored.Diagnosis
 }
 
 // Or returns *d. For a status that has only a text, d is nil, and the remedies are the commands of that text.
 func (d *Diagnosis) Or(text prose.Text) Diagnosis {
 	if d == nil {
-		return quotedIn(text)
+		return Diagnosis{Remedies: quotedIn(text)}
 	}
 	return *d
 }
 
-func quotedIn(text prose.Text) (d Diagnosis) {
-	for _, c := range text.Commands() {
-		d.Remedies = d.Remedies.Or("", StepOf(c))
+// quotedIn returns a remedy for each line of commands in a text.
+func quotedIn(text prose.Text) (all Advice) {
+	for _, line := range text.Lines() {
+		all = all.Or("", lists.Map(line, StepOf)...)
 	}
-	return d
+	return all
 }

@@ -3,6 +3,7 @@ package hints
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"tidemark/internal/base/prose"
 	"tidemark/internal/base/redact"
@@ -49,7 +50,8 @@ func WithSite(url string, text prose.Text) string {
 // the other site's commands to this site.
 func WithoutForeignCommands(err error) prose.Text {
 	own := Diagnose(err).Remedies.Text().Commands()
-	return prose.Of(err).Replace(func(c prose.Command) prose.Text {
+	// Words that only look like a command would be pasted too.
+	return prose.Of(err).Rename(strings.NewReplacer("tidemark ", "Tidemark ")).Replace(func(c prose.Command) prose.Text {
 		if slices.ContainsFunc(own, func(o prose.Command) bool { return o.Text() == c.Text() }) {
 			return c.Text()
 		}

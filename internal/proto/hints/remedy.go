@@ -68,7 +68,7 @@ type Line []Step
 func (l Line) String() string { return l.Text().String() }
 
 // Text returns the commands as part of a sentence.
-func (l Line) Text() prose.Text { return prose.Join(lists.Map(l, Step.Text), " && ") }
+func (l Line) Text() prose.Text { return prose.Join(lists.Map(l, Step.Text), prose.And) }
 
 // Runs reports whether any step [Step.Is] one of some commands.
 func (l Line) Runs(commands ...string) bool {

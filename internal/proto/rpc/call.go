@@ -110,7 +110,11 @@ func roundTrip(ctx context.Context, nc *nats.Conn, subject string, body []byte, 
 	if len(opts) == 0 {
 		// The answer is one message, so the connection's shared inbox suffices. That saves a subscription. [Caller] also
 		// identifies the connection by that inbox's prefix.
-		msg, err := nc.RequestMsgWithContext(ctx, &nats.Msg{Subject: subject, Header: withLevel(o.Header), Data: body})
+		request := &nats.Msg{Subject: subject, Header: o.Header, Data: body}
+		if nc.HeadersSupported() { // before its first connect, the client library keeps only a request without headers
+			request.Header = withLevel(o.Header)
+		}
+		msg, err := nc.RequestMsgWithContext(ctx, request)
 		if err != nil {
 			return nil, err
 		}

@@ -39,7 +39,7 @@ func newCandidate(source api.Directory, found plan.Readiness) *candidate {
 		}
 	}
 	prospect, _ := lists.Find(found.Guests, func(p plan.Prospect) bool { return p.Guest == source.Name })
-	g.Omitted = slices.Clone(lists.Map(prospect.Omitted, prose.Plain))
+	g.Omitted = lists.Map(prospect.Omitted, prose.Plain)
 	for _, warning := range found.Warnings {
 		if slices.Contains(warning.Names, source.Name) && warning.Text != plan.OmissionWarning(g.Omitted) {
 			g.note(withCommands(warning))

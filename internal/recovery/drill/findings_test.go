@@ -53,7 +53,7 @@ func demandOnce(t *testing.T, r Report, texts ...string) {
 
 func TestEveryFindingOfTheCheckIsReportedOnce(t *testing.T) {
 	for _, names := range [][]string{nil, {"vms/a"}, {"vms/b"}, {"vms/a", "vms/b"}, {"vms/other"}} {
-		remarks := failover.Remarks{{Text: "a flaw", Names: names, Commands: []prose.Text{"tidemark status"}}}
+		remarks := failover.Remarks{{Text: "a flaw", Names: names, Commands: []prose.Text{hints.Command("status")}}}
 		for _, found := range []plan.Readiness{{Problems: remarks}, {Warnings: remarks}} {
 			r := checkedRun(t, "guests.b.start = false", found)
 			r.leaveOff()

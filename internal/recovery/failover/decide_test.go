@@ -9,7 +9,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/base/lists"
 	"tidemark/internal/base/prose"
 	"tidemark/internal/guest/record"
 	"tidemark/internal/proto/api"
@@ -272,7 +271,7 @@ func TestReportAfterThisSiteHasDied(t *testing.T) {
 			t.Errorf("directory %d: %s, want %s", i, got, want)
 		}
 	}
-	if slices.ContainsFunc(r.Left, func(r Remark) bool { return lists.Map(r.Commands, prose.Text.String) != nil }) {
+	if slices.ContainsFunc(r.Left, func(r Remark) bool { return r.Commands != nil }) {
 		t.Errorf("advice from an outdated view: %v", r.Left)
 	}
 }

@@ -37,6 +37,9 @@ func (r Remark) Sentence() prose.Text {
 	return text
 }
 
+// String renders [Remark.Sentence].
+func (r Remark) String() string { return r.Sentence().String() }
+
 // With returns the remark with the given command lines in place of its own.
 func (r Remark) With(lines ...hints.Line) Remark {
 	r.Commands = nil

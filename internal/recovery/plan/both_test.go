@@ -2,14 +2,16 @@ package plan
 
 import (
 	"context"
-	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"tidemark/internal/guest/record"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
+	"tidemark/internal/recovery/failover"
 )
 
 // giveToWest makes a guest one of west's own.
@@ -50,7 +52,9 @@ func TestForcedMoveLeavesThisSitesOwnGuestsAlone(t *testing.T) {
 		expect(t, strings.Contains(strings.Join(w.effects, " "), "db"), false)
 		expect(t, hooks(), "stop vms/app vms/web; group vms/app; started vms/app vms/web")
 		expect(t, r.OutageBegan.IsZero(), false)
-		expect(t, strings.Contains(fmt.Sprintf("%#v", r.Left), "tidemark guest start vms/db"), !runs)
+		expect(t, slices.ContainsFunc(r.Left, func(left failover.Remark) bool {
+			return slices.Contains(left.Commands, hints.Command("guest", "start", "vms/db"))
+		}), !runs)
 	}
 }
 

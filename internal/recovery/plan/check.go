@@ -58,7 +58,7 @@ func sumUp(problems failover.Remarks) error {
 	if len(problems) > 1 {
 		more = fmt.Sprintf(" (and %d more)", len(problems)-1)
 	}
-	return fault.New(fault.NotReady, "%s%s", problems[0], more)
+	return fault.New(fault.NotReady, "%s%s", problems[0].Sentence(), more)
 }
 
 // Assess finds what would fail if a site had to take over now. It changes nothing, and needs no other site.

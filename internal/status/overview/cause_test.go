@@ -190,7 +190,7 @@ func TestResyncWidensOnlyIfTheTreeWouldDoIt(t *testing.T) {
 	two := func(state, flags string, broken bool) Survey {
 		return twenty(func(i int, s *api.Status) {
 			if i < 2 {
-				s.Role, s.State, s.Broken, s.Error = events.Slave, state, broken, prose.Sprintf("run `tidemark mirror resync %s%s`", flags, s.Name)
+				s.Role, s.State, s.Broken, s.Error = events.Slave, state, broken, prose.Sprintf("run `%s`", hints.Command(strings.Fields("mirror resync "+flags+s.Name)...))
 			}
 		})
 	}

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -19,7 +20,7 @@ func DrillWarnings(p api.PlanDrills) (found []Warning) {
 	forget := hints.Here("drill", "forget", p.Plan)
 	if p.Last != nil && !p.Last.Passed {
 		do := hints.Do("read the drill's report, remove the cause, and run the drill again; see its last result", show)
-		found = append(found, Warn(condition.DrillFailed, plan, "its last drill failed: "+DrillOutcome(*p.Last), do))
+		found = append(found, Warn(condition.DrillFailed, plan, "its last drill failed: "+prose.Read(DrillOutcome(*p.Last)), do))
 	}
 	if p.OverdueAfterSeconds > 0 && p.AgeSeconds > p.OverdueAfterSeconds {
 		do := hints.Do("run the drill here, and check tidemark-drill@"+p.Plan+".timer; see when it last ran", show).

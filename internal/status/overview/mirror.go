@@ -116,6 +116,7 @@ func Unreported(d api.Directory, why error, noResponder bool) Mirror {
 		state = Stalled
 	case !noResponder:
 		state = Errored
+		d.Diagnosis = cmp.Or(d.Diagnosis, hints.Diagnose(why))
 	}
 	return Mirror{
 		Directory: d.Name, Role: d.Role, State: state, Error: oneLine(prose.Of(why)), Node: d.Node, Nodes: withMembers([]Copy{}, d.Cluster),

@@ -17,7 +17,7 @@ func TestStandsStillOnPurpose(t *testing.T) {
 		want          Mirror
 		words         string
 	}{
-		{"paused", true, "stopped", "", Mirror{State: "stopped", Description: "it stands still until `tidemark mirror resume vms/a`"}, "paused"},
+		{"paused", true, "stopped", "", Mirror{State: "stopped", Description: prose.Read("it stands still until `tidemark mirror resume vms/a`")}, "paused"},
 		{"about to be paused", true, "replaying", "", Mirror{State: "replaying"}, "replaying"},
 		{"a first sync", false, "stopped", api.QueuedText(12), Mirror{State: "stopped", Description: prose.Plain(api.QueuedText(12)), Place: 12}, "waiting"},
 		{"a resync", false, "resync", api.QueuedText(1), Mirror{State: "resync", Description: prose.Plain(api.QueuedText(1)), Place: 1}, "waiting"},

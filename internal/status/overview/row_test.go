@@ -20,7 +20,7 @@ import (
 func TestAttention(t *testing.T) {
 	line := func(state, failure string) Row {
 		return Row{
-			Directory: "vms/a", Primary: "west", State: state, Error: prose.Plain(failure), Mapping: Mapped,
+			Directory: "vms/a", Primary: "west", State: state, Error: prose.Read(failure), Mapping: Mapped,
 		}
 	}
 	with := func(l Row, change func(*Row)) Row {
@@ -155,7 +155,7 @@ func TestOnlyAJobThatAnErrorHasPausedNeedsAttention(t *testing.T) {
 		{Name: "vms/a/stuck", Type: events.JobCommit, State: events.JobIsPaused, Error: "no room"},
 	}}
 	want := Recorded(condition.JobPaused,
-		"vms/a/stuck", "job commit is paused by an error: no room", "remove the cause, then resume it: tidemark job resume vms/a/stuck, or give it up: tidemark job cancel vms/a/stuck").In(status.Name, status.ID)
+		"vms/a/stuck", "job commit is paused by an error: no room", prose.Read("remove the cause, then resume it: tidemark job resume vms/a/stuck, or give it up: tidemark job cancel vms/a/stuck")).In(status.Name, status.ID)
 	if got := RowOfStatus(api.ReportedStatus{Status: status}).Warnings(); len(got) != 1 || got[0].Attention != want.Attention || got[0].Directory != want.Directory {
 		t.Errorf("%+v, want %+v", got, want)
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
@@ -41,7 +42,7 @@ func TestDeadSiteIsOneLine(t *testing.T) {
 	want := Recorded(condition.ReplicaStalled,
 		"site east",
 		"has not been heard for 1m0s, since 2026-11-20T12:00:00Z; its replica does not follow vms/own; stalled here: vms/d0, vms/d1, vms/d2 and 2 more",
-		"check the site and the link to it, or fail over if it is gone for good: tidemark failover --force vms")
+		prose.Read("check the site and the link to it, or fail over if it is gone for good: tidemark failover --force vms"))
 	if len(got) != 1 || got[0].Attention != want.Attention {
 		t.Errorf("%+v", got)
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 )
@@ -29,11 +30,11 @@ func TestSiteWarnings(t *testing.T) {
 	want := []Warning{
 		Recorded(condition.NodeSilent, "n1", "its replayer service fell silent", "look at the host; when it is back it rejoins by itself"),
 		Recorded(condition.DeadLetters,
-			"webhook a.example", "2 notes could not be delivered: tidemark webhook dead list",
-			"fix the receiver, then: tidemark webhook dead retry --all"),
+			"webhook a.example", prose.Read("2 notes could not be delivered: tidemark webhook dead list"),
+			prose.Read("fix the receiver, then: tidemark webhook dead retry --all")),
 		Recorded(condition.DeadLetters,
-			"webhook c.example", "1 note could not be delivered: tidemark webhook dead list",
-			"name it again with serve --webhook, then: tidemark webhook dead retry --all, or drop them: tidemark webhook dead discard --all"),
+			"webhook c.example", prose.Read("1 note could not be delivered: tidemark webhook dead list"),
+			prose.Read("name it again with serve --webhook, then: tidemark webhook dead retry --all, or drop them: tidemark webhook dead discard --all")),
 	}
 	if got := m.Warnings(now); !slices.EqualFunc(got, want, func(a, b Warning) bool { return a.Attention == b.Attention }) {
 		t.Errorf("%+v", got)

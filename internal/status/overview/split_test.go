@@ -32,7 +32,7 @@ func TestAdviceSparesTheSideInUse(t *testing.T) {
 		for _, s := range []api.Split{{Ours: c.east, Theirs: c.west}, {Ours: c.west, Theirs: c.east}} {
 			s.Keep = "west"
 			s.SetChoices(keeping("west", "vms/a"), keeping("east", "vms/a"))
-			if got := SparingUse(*SparingUse(s)); got.Keep != c.keep || !strings.Contains(got.Resolve[0], c.first) {
+			if got := SparingUse(*SparingUse(s)); got.Keep != c.keep || !strings.Contains(got.Resolve[0].String(), c.first) {
 				t.Errorf("%s, at %s: keeps %q, and offers %q", name, s.Ours.Site, got.Keep, got.Resolve)
 			}
 		}

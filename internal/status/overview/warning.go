@@ -99,7 +99,7 @@ func Merge(all []Warning) []Warning {
 
 // Recorded rebuilds a warning from the form in which an event, or the record of sent messages, stores it. That form has
 // only texts: what is the subject, and do is the remedy. They are shown as they are, so the warning has no Remedies.
-func Recorded(c condition.Name, what, message, do string) Warning {
+func Recorded(c condition.Name, what string, message, do prose.Text) Warning {
 	// The subject is the one whose text equals what, or else just that name.
 	about := Named(what)
 	_, name, _ := strings.Cut(what, " ")
@@ -109,6 +109,6 @@ func Recorded(c condition.Name, what, message, do string) Warning {
 		}
 	}
 	w := Warn(c, about, message, nil)
-	w.Do = prose.Plain(do)
+	w.Do = do
 	return w
 }

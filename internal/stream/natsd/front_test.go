@@ -108,6 +108,7 @@ func TestRingIsRecoveredAfterAKillInAChangeOfTheLimit(t *testing.T) {
 		"and the journal was created again":    {change: func(c *server.FileStreamInfo) { c.Created = c.Created.Add(-time.Hour) }, replayed: true},
 		"the server can finish the change":     {change: func(c *server.FileStreamInfo) { c.Description = "new" }, staged: true, replayed: true},
 		"the ring is that of an older journal": {change: func(c *server.FileStreamInfo) { c.Created = c.Created.Add(time.Hour) }},
+		"damage has hit the subject":           {change: func(c *server.FileStreamInfo) { c.Subjects = []string{"tesd.entries"} }},
 		"damage would drop the messages":       {change: func(c *server.FileStreamInfo) { c.MaxAge = 1 }},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
+
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/prose"
 	"tidemark/internal/base/vfs"
@@ -331,7 +333,7 @@ func checkStartable(cfg Config) error {
 		if err := cfg.store().Check(); err != nil {
 			return err
 		}
-		if err := cfg.store().RepairConfigs(cfg.withRings().rings.LastCreated); err != nil {
+		if err := cfg.store().RepairConfigs[server.FileStreamInfo](cfg.withRings().rings.LastCreated); err != nil {
 			return err
 		}
 	}

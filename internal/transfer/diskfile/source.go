@@ -16,7 +16,6 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/fileio"
-	"tidemark/internal/base/lists"
 	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/hints"
 )
@@ -171,8 +170,7 @@ func (s *Source) checkUnpacked(image string, flags ...string) error {
 	case s.path == stdinPath:
 		return fault.New(fault.Usage, "%s is compressed with %s: pass it through `%s` first", s, p.name, p.decompress)
 	}
-	words := append([]prose.Text{hints.Command("image", "import", "-", image)}, lists.Map(flags, prose.Plain)...)
-	command := prose.Join(words, " ")
+	command := hints.Command(append([]string{"image", "import", "-", image}, flags...)...)
 	return fault.New(fault.Usage, "%s is compressed with %s: pipe `%s %s` into `%s`", s, p.name, p.decompress, prose.Words(s.path), command)
 }
 

@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
@@ -117,7 +118,7 @@ func (j stream) entries(ctx context.Context, f func(b *events.Batch, i int) erro
 		message, err := events.DecodeJournal(m.Data)
 		if err != nil {
 			return fault.New(fault.Corrupt, "message %d of %s: %w; `%s` looks for more, and `%s` skips it",
-				m.Sequence, j.name, err, hints.Command("journal", "inspect"), hints.Command("journal", "export", "--no-error"))
+				m.Sequence, j.name, err, hints.Command("journal", "inspect", "POOL/DIR"), hints.Command("journal", "export", "--no-error", "POOL/DIR", "FILE"))
 		}
 		return eachEntry(message, f)
 	})
@@ -126,7 +127,7 @@ func (j stream) entries(ctx context.Context, f func(b *events.Batch, i int) erro
 		// A gap is damage only if the stream still begins before it. Otherwise a trim may have made it.
 		if now, stateErr := j.bus.State(ctx, j.name); stateErr == nil && now.First < gap.Got {
 			return fault.New(fault.Corrupt, "messages %d to %d of %s cannot be read; `%s` skips them",
-				gap.Want, gap.Got-1, j.name, hints.Command("journal", "export", "--no-error"))
+				gap.Want, gap.Got-1, j.name, hints.Command("journal", "export", "--no-error", "POOL/DIR", "FILE"))
 		}
 		return fault.New(fault.NotReady, "%w: it may just have been cut; try again", err)
 	}
@@ -208,7 +209,7 @@ func queryOrRead[Reply any](ctx context.Context, s *Session, name events.Directo
 // status derives the positions of a journal and of its followers directly from the streams, for a directory whose host
 // cannot report them. why is the error of the failed request to the host, and is included in the result.
 func (j stream) status(ctx context.Context, why error) (s api.JournalState, err error) {
-	s = api.JournalState{State: "closed", Error: why.Error(), Bytes: j.state.Bytes}
+	s = api.JournalState{State: "closed", Error: prose.Of(why), Bytes: j.state.Bytes}
 	if d, err := api.DirectoryStatus.Call(ctx, api.ToHost(j.bus.Conn(), j.directory.ID), api.Nothing{}); err == nil {
 		s.State = d.State // a host answers, so the directory is not simply closed, but has failed, for example
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
@@ -55,7 +56,8 @@ func (o openProblem) warning() overview.Warning {
 	if o.began.Pool != "" {
 		directory = events.DirectoryName{Pool: o.began.Pool, Path: o.began.Path}.String()
 	}
-	return overview.Recorded(condition.Name(note.Name), note.Subject, note.Message, note.Do).In(directory, o.began.Directory)
+	return overview.Recorded(condition.Name(note.Name), note.Subject, prose.Plain(note.Message), prose.Plain(note.Do)).
+		In(directory, o.began.Directory)
 }
 
 // tracker decides which problems hold, and which events are due. It does no I/O.

@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/prose"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
 	"tidemark/services/notifier/notify/receiver"
@@ -102,7 +103,8 @@ func (f *fakeSite) expect(patterns ...string) {
 }
 
 func unheard() overview.Warning {
-	return overview.Recorded(condition.ReplicaUnheard, "site west", "is silent", "tidemark --nats-url tls://127.0.0.1:1 mirror peer list vms")
+	return overview.Warn(condition.ReplicaUnheard, overview.Subject{Kind: overview.OfSite, Name: "west"}, "is silent",
+		hints.Do("", hints.Place{URL: "tls://127.0.0.1:1"}.Step("mirror", "peer", "list", "vms")))
 }
 
 func inDirectories(c condition.Name, n int) (all []overview.Warning) {

@@ -613,5 +613,5 @@ func rescueRows(t *term.Table, plan *streamrepair.Rescue) {
 		t.Line(warning)
 	}
 	t.Line("Whatever the others did while this node was down or lagging is missing, and not listed: writes, directories, settings, removed peers.")
-	t.Line("Replicas of these primaries stop following until `" + hints.Command("mirror", "resync") + "`. One that has more shows a split brain.")
+	t.Line("Replicas of these primaries stop following until `" + hints.Command("mirror", "resync", "POOL/DIR") + "`. One that has more shows a split brain.")
 }

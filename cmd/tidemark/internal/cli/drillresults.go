@@ -74,12 +74,12 @@ func drillCloneLosses(ctx context.Context, in invocation) ([]prose.Text, error) 
 func planDrillRows(t *term.Table, plans []api.PlanDrills) {
 	t.Row("PLAN", "LAST DRILL", "LAST PASSED", "OUTCOME")
 	for _, p := range plans {
-		passed, outcome := "never", ""
+		passed, outcome := "never", prose.Text("")
 		if p.LastPassed != 0 {
 			passed = p.LastPassed.Time().Format(time.RFC3339)
 		}
 		if p.Last != nil {
-			outcome = overview.DrillOutcome(*p.Last)
+			outcome = prose.Read(overview.DrillOutcome(*p.Last))
 		}
 		t.Row(p.Plan, overview.DrillSummary(p), passed, outcome)
 	}

@@ -19,6 +19,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
@@ -348,9 +349,9 @@ func newImageFeature(c *cli) *cobra.Command {
 
 // localImageNotes returns a note that the local images of a directory begin empty when another site becomes primary,
 // since their content is not mirrored. It returns nil if it finds no local images.
-func localImageNotes(ctx context.Context, s *admin.Client, d api.Directory) []string {
+func localImageNotes(ctx context.Context, s *admin.Client, d api.Directory) []prose.Text {
 	if local := s.LocalImages(ctx, d); local != "" {
-		return []string{"local images begin empty whenever another site becomes primary: " + local}
+		return []prose.Text{prose.Sprintf("local images begin empty whenever another site becomes primary: %s", local)}
 	}
 	return nil
 }

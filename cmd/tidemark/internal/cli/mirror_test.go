@@ -8,6 +8,7 @@ import (
 
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
@@ -205,7 +206,7 @@ func sampleSplit() *api.Split {
 			Site: "west", Primary: true, End: events.At(8194, 1), Entries: 1, Bytes: 100, Objects: 1, Promoted: at,
 			Tags: []api.SplitTag{{Tag: 8194, Reason: events.TagForced, Site: "west", At: at}},
 		},
-		Resolve: []string{"tidemark --nats-url nats://127.0.0.1:4222 mirror resync --keep west --keep-refused vms/a # keeps the history of west"},
+		Resolve: []prose.Text{prose.Read("tidemark --nats-url nats://127.0.0.1:4222 mirror resync --keep west --keep-refused vms/a # keeps the history of west")},
 	}
 }
 

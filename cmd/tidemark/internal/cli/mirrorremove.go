@@ -73,7 +73,7 @@ func (c *cli) removeReplica(ctx context.Context, s *admin.Client, r api.Removal)
 	}
 	message := "its primary cannot be reached, so its copy is kept: " + hints.Kept(name)
 	c.Infof("%s: %s", name, message)
-	return c.Show(map[string]string{"removed": name.String(), "kept": name.String(), "message": message.String()}, func(t *term.Table) {
+	return c.Show(map[string]any{"removed": name.String(), "kept": name.String(), "message": message}, func(t *term.Table) {
 		t.Row("removed " + name.String())
 	})
 }

@@ -18,7 +18,6 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
-	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/guest"
 	"tidemark/internal/proto/api"
@@ -193,7 +192,7 @@ func (c *cli) moveGuests(
 		page.Version = server.Version().Version
 		page.Moment = f.at.String()
 		if _, err := c.saveDrillReport(page, f.report); err != nil { // the exit code is about the guests
-			c.Warn(prose.Sprintf("the report cannot be written: %s", err))
+			c.Warnf("the report cannot be written: %s", err)
 		}
 	}
 	return cmp.Or(failure, err)

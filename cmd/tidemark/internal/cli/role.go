@@ -45,7 +45,7 @@ type roleCommand struct {
 	done   string
 	change func(ctx context.Context, s *admin.Client, name events.DirectoryName) (roleChange, error)
 	// notes returns remarks for the operator after the change. It may be nil.
-	notes func(ctx context.Context, s *admin.Client, d api.Directory) []string
+	notes func(ctx context.Context, s *admin.Client, d api.Directory) []prose.Text
 }
 
 func newMirrorPromote(c *cli) *cobra.Command {
@@ -259,7 +259,7 @@ func notPromoted(scope admin.Scope, here []api.Directory, peers api.Available, c
 func (c *cli) changeRole(ctx context.Context, s *admin.Client, v *roleCommand, name events.DirectoryName) (roleChange, error) {
 	change, err := v.change(ctx, s, name)
 	if err == nil && v.notes != nil {
-		change.Notes = append(change.Notes, lists.Map(v.notes(ctx, s, change.Directory), prose.Plain)...)
+		change.Notes = append(change.Notes, v.notes(ctx, s, change.Directory)...)
 	}
 	for _, note := range change.Notes {
 		c.Infof("note: %s: %s", name, note)
@@ -324,7 +324,7 @@ the pool's root directory, which holds the images named POOL/IMAGE. POOL/TREE/..
 			var impact admin.Impact
 			if d, err := s.Resolve(ctx, name); err == nil && d.Role == events.Master {
 				impact = s.DemotionImpact(ctx, d)
-				impact.Notes = append(impact.Notes, lists.Map(localImageNotes(ctx, s, d), prose.Plain)...)
+				impact.Notes = append(impact.Notes, localImageNotes(ctx, s, d)...)
 			}
 			d, err := api.MirrorDemote.Call(ctx, s, name)
 			if err != nil {
@@ -335,7 +335,9 @@ the pool's root directory, which holds the images named POOL/IMAGE. POOL/TREE/..
 			}
 			return roleChange{Directory: d, Notes: impact.Notes, noSuccessor: impact.NoSuccessor}, err
 		},
-		notes: func(ctx context.Context, s *admin.Client, d api.Directory) []string { return s.LaggingSites(ctx, d) },
+		notes: func(ctx context.Context, s *admin.Client, d api.Directory) []prose.Text {
+			return s.LaggingSites(ctx, d)
+		},
 	})
 	return cmd
 }

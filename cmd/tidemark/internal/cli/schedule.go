@@ -369,7 +369,7 @@ func createTreeSchedule(ctx context.Context, c *cli, s *admin.Client, tree admin
 			if a.Err != nil {
 				c.Warn(prose.Of(a.Err))
 			} else if a.Reply.Error != "" {
-				c.Warn(prose.Sprintf("%s: %s", a.Directory.Name, a.Reply.Error))
+				c.Warnf("%s: %s", a.Directory.Name, a.Reply.Error)
 			}
 		}
 	} else {

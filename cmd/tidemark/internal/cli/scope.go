@@ -271,7 +271,7 @@ func (c *cli) runMembers(ctx context.Context, r *treeRun, rule treeRule) {
 		}
 		if m.err == nil {
 			one := &cli{
-				In: strings.NewReader(""), Out: io.Discard, Messages: io.Discard, Record: &m.output,
+				In: strings.NewReader(""), Out: io.Discard, Messages: io.Discard, Record: &m.output, Redirect: c.Redirect,
 				timeouts: c.timeouts, member: m,
 			}
 			m.err = one.execute(ctx, newRoot(one), c.line)

@@ -73,7 +73,7 @@ func (c *cli) reportTree(r *treeRun, rule treeRule) error {
 		if mayLack && fault.CodeOf(m.err) == fault.NotFound {
 			m.skipped = term.OneLine(prose.Of(m.err))
 		}
-		table.Add(rule.briefCells(m.output), m.Name, m.item().Outcome)
+		table.Add(c.briefCells(rule, m.output), m.Name, m.item().Outcome)
 		notes.add(m.Name, m.output.Notes...)
 		warnings.add(m.Name, m.output.Warnings...)
 		skips.add(m.Name, m.skipped)
@@ -178,8 +178,8 @@ func (a *alikeMessages) lines(prefix string) []prose.Text {
 // briefCells returns the cells that one directory contributes to the combined table of a command that ran for a tree of
 // directories. output is what the command has recorded for that directory. The cells are usually the command's own
 // first table. For results whose own table is too detailed, such as a job or a verification, they are a summary.
-func (rule treeRule) briefCells(output term.Record) [][]string {
-	brief := term.Cells(func(t *term.Table) {
+func (c *cli) briefCells(rule treeRule, output term.Record) [][]string {
+	brief := c.Cells(func(t *term.Table) {
 		switch r := output.Result.(type) {
 		case api.Directory:
 			if rule.settings {

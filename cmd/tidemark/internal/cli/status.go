@@ -452,9 +452,9 @@ func (s siteStatus) check(surveyErr error) (pluginState, checkResult) {
 	return pluginWarning, result
 }
 
-// line formats the result for a monitoring system, which reads everything after the first bar as performance data.
-func (v checkResult) line() string {
-	line := "TIDEMARK " + v.State + " - " + strings.ReplaceAll(term.OneLine(v.Message.String()), "|", "¦")
+// line formats the result, with its rendered message, for a monitoring system, which reads everything after the first bar as performance data.
+func (v checkResult) line(message string) string {
+	line := "TIDEMARK " + v.State + " - " + strings.ReplaceAll(term.OneLine(message), "|", "¦")
 	if v.Performance != "" {
 		line += " | " + v.Performance
 	}
@@ -477,7 +477,7 @@ func (c *cli) showCheck(mode checkMode, status siteStatus, err error) error {
 	if err != nil && mode == checkOwn && c.JSON() {
 		return err // a single JSON document
 	}
-	showErr := c.Show(result, func(t *term.Table) { t.Line(result.line()) })
+	showErr := c.Show(result, func(t *term.Table) { t.Line(result.line(c.Render(result.Message))) })
 	return cmp.Or(showErr, err)
 }
 

@@ -49,6 +49,13 @@ func Variable(key string) string {
 	return "TIDEMARK_" + strings.ToUpper(strings.ReplaceAll(key, "-", "_"))
 }
 
+// UnknownKeyError is a key in a file that resembles no known one.
+type UnknownKeyError struct{ Location, Key string }
+
+func (e UnknownKeyError) Error() string {
+	return fmt.Sprintf("%s: unknown key %.80q", e.Location, e.Key)
+}
+
 // Apply sets each flag that the command line has not set, from its environment variable or else from the configuration
 // file. It returns where each flag's value comes from, and fails for a key in the file that is no flag. env returns the
 // name and the value of the variable for a flag's name, with "" if the variable is not set. env may be nil.
@@ -62,7 +69,7 @@ func Apply(flags *pflag.FlagSet, env func(key string) (name, value string), file
 		if near := spelling.Nearest(e.Key, keys); near != "" {
 			return nil, fmt.Errorf("%s: unknown key %.80q (did you mean %q?)", file.Location(e), e.Key, near)
 		}
-		return nil, fmt.Errorf("%s: unknown key %.80q: `tidemark config show` lists the keys", file.Location(e), e.Key)
+		return nil, fmt.Errorf("%w: `tidemark config show` lists the keys", UnknownKeyError{file.Location(e), e.Key})
 	}
 
 	origins := Origins{}

@@ -137,8 +137,11 @@ func readRepoFile(path string) (s repoSettings, err error) {
 	if err != nil {
 		return s, err
 	}
-	if _, err = config.Apply(keys, nil, file); err != nil {
-		return s, errors.New(strings.Replace(err.Error(), "`tidemark config show` lists the keys", "the keys are "+repoKeys, 1))
+	_, err = config.Apply(keys, nil, file)
+	if unknown, ok := errors.AsType[config.UnknownKeyError](err); ok {
+		return s, fmt.Errorf("%w: the keys are %s", unknown, repoKeys)
+	} else if err != nil {
+		return s, err
 	}
 
 	if s.password == "" {

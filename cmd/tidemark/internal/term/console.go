@@ -58,7 +58,7 @@ func (c *Console) Render(value any) string {
 func (c *Console) Show(result any, fill func(t *Table)) error {
 	if c.Record != nil {
 		c.Record.Result = result
-		c.Record.Rows = Cells(fill)
+		c.Record.Rows = c.Cells(fill)
 		return nil
 	}
 

@@ -18,8 +18,9 @@ type Record struct {
 
 // Cells returns the cells of the first table that fill writes, without printing anything. That table ends at the first
 // line of plain text or empty line.
-func Cells(fill func(*Table)) [][]string {
+func (c *Console) Cells(fill func(*Table)) [][]string {
 	t := NewTable(io.Discard, 0)
+	t.render = c.Render
 	t.recording = true
 	fill(t)
 	return t.recorded

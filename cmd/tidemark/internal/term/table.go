@@ -25,7 +25,7 @@ type Table struct {
 	width  int
 	render func(any) string // see [Console.Render]
 
-	recording bool // see [Cells]
+	recording bool // see [Console.Cells]
 	recorded  [][]string
 }
 

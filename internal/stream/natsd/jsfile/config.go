@@ -1,12 +1,15 @@
 package jsfile
 
 import (
+	"bytes"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"tidemark/events"
@@ -39,20 +42,22 @@ func EditConfig[C any](folder string, edit func(*C)) error {
 	return errors.Join(os.WriteFile(file, text, 0o600), os.WriteFile(filepath.Join(folder, configSumFile), []byte(sum), 0o600))
 }
 
-// RepairConfigs gives a single server's streams the checksums of their configurations. The server skips a stream whose
+// RepairConfigs gives a single server's journals the checksums of their configurations. The server skips a stream whose
 // checksum is wrong, so that its front log would find no journal. Releases up to 0.6.0 leave such a stream if they are
 // killed while they change its limit, and a power cut can too. A kill in the repair leaves the checksum wrong, and the
 // next start repeats it.
 //
 // Those releases create the skipped stream again at each start. It then has its messages, and a new time of creation that
-// is not stored. createdAt returns the latest such time that is known from elsewhere, which the stream keeps.
-func (s Store) RepairConfigs(createdAt func(stream string) events.Instant) error {
+// is not stored. createdAt returns the latest such time that is known from elsewhere, which the stream keeps. C is the
+// server's FileStreamInfo.
+func (s Store) RepairConfigs[C any](createdAt func(stream string) events.Instant) error {
 	streams, err := StoredStreams(s.Dir)
 	if err != nil {
 		return refuseStore(err)
 	}
-	for _, stream := range streams {
-		if err := s.repairConfig(stream, createdAt); noSpace(err) { // a full disk must not keep the other streams down
+	// The other streams need no repair before the start: the server rewrites the configuration when they are created again.
+	for _, stream := range slices.DeleteFunc(streams, func(stream string) bool { return !events.TakesWrites(stream) }) {
+		if err := s.repairConfig(stream, createdAt, new(C)); noSpace(err) { // a full disk must not keep the other streams down
 			s.Log.Warn("the checksum of a stream's configuration is wrong, and there is no room to repair it", "stream", stream)
 		} else if err != nil {
 			return refuseStore(err)
@@ -61,7 +66,7 @@ func (s Store) RepairConfigs(createdAt func(stream string) events.Instant) error
 	return nil
 }
 
-func (s Store) repairConfig(stream string, createdAt func(string) events.Instant) error {
+func (s Store) repairConfig(stream string, createdAt func(string) events.Instant, whole any) error {
 	folder := StreamFolder(s.Dir, stream)
 	file, sumFile := filepath.Join(folder, configFile), filepath.Join(folder, configSumFile)
 	text, err := os.ReadFile(file)
@@ -80,8 +85,10 @@ func (s Store) repairConfig(stream string, createdAt func(string) events.Instant
 
 	var config storedConfig
 	var fields map[string]json.RawMessage
-	if usable := json.Unmarshal(text, &config) == nil && json.Unmarshal(text, &fields) == nil && config.isHarmless(stream); !usable {
-		return nil
+	strict := json.NewDecoder(bytes.NewReader(text))
+	strict.DisallowUnknownFields() // as the server does, which would keep such a stream offline
+	if errors.Join(strict.Decode(whole), json.Unmarshal(text, &config), json.Unmarshal(text, &fields)) != nil || !config.isHarmless(stream) {
+		return nil //nolint:nilerr // the server skips the stream, and it is created again
 	}
 	if created := createdAt(stream); created > events.InstantOf(config.Created) {
 		fields["Created"], _ = json.Marshal(created.Time()) // every instant has a text
@@ -102,16 +109,18 @@ func (s Store) repairConfig(stream string, createdAt func(string) events.Instant
 // storedConfig is a part of a stream's configuration file.
 type storedConfig struct {
 	Created    time.Time
-	Name       string `json:"name"`
-	Retention  string `json:"retention"`
-	Discard    string `json:"discard"`
-	MaxAge     int64  `json:"max_age"`
-	PerSubject int64  `json:"max_msgs_per_subject"`
+	Name       string   `json:"name"`
+	Subjects   []string `json:"subjects"`
+	Retention  string   `json:"retention"`
+	Discard    string   `json:"discard"`
+	MaxAge     int64    `json:"max_age"`
+	PerSubject int64    `json:"max_msgs_per_subject"`
 }
 
 // isHarmless reports whether the configuration is the stream's, and lets the server drop no message. A wrong checksum may
-// also mean damage, which must not get a valid one and so empty a journal. The streams that do drop messages need no
-// repair before the start: the server rewrites the configuration when they are created again.
+// also mean damage, which must not get a valid one and so empty a journal.
 func (c storedConfig) isHarmless(stream string) bool {
-	return c.Name == stream && c.Retention == "limits" && c.Discard == "new" && c.MaxAge == 0 && c.PerSubject <= 0
+	_, id, _ := strings.CutLast(stream, "_")
+	hasItsSubject := len(c.Subjects) == 1 && strings.Contains(c.Subjects[0], id)
+	return c.Name == stream && hasItsSubject && c.Retention == "limits" && c.Discard == "new" && c.MaxAge == 0 && c.PerSubject <= 0
 }

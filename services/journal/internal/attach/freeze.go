@@ -59,7 +59,7 @@ func (srv *Server) FreezeHosts(images []events.ImageID) (hosts []freeze.Host, er
 		case cc == nil || wait.Fired(cc.ended) || !cc.serving.Load():
 			return nil, ops.ErrHeld(srv.cfg.Copy, h, "has %s open, and is not connected")
 		case !cc.freezes.supported.Load():
-			return nil, ops.ErrHeld(srv.cfg.Copy, h, "has %s open, and is a program or an older gateway, which runs no hooks")
+			return nil, ops.ErrHeld(srv.cfg.Copy, h, "has %s open, and is a program, which runs no hooks")
 		}
 		freezeImages := func(ctx context.Context, frozen func(), thaw <-chan struct{}) error {
 			return cc.freeze(ctx, byClient[h.Client], frozen, thaw)

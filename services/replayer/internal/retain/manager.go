@@ -15,6 +15,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/history"
 	"tidemark/internal/host"
@@ -308,7 +309,7 @@ func (m *Manager) Status(id events.DirectoryID) *api.Retention {
 		status.Full = full.Error()
 	}
 	if err := cmp.Or(d.stalled, d.failed); err != nil {
-		status.Error = err.Error()
+		status.Error = prose.Of(err)
 	}
 	return status
 }

@@ -14,7 +14,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/base/prose"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/scrub"
@@ -347,7 +346,7 @@ func (sb *Standby) describe(context.Context) (api.Status, error) {
 	blocked, caughtUp := sb.health.blockedBy, sb.health.caughtUp
 	sb.health.mu.Unlock()
 	if cause := cmp.Or(blocked, health.Cause); cause != nil {
-		s.Error = prose.Of(cause)
+		s.SetError(cause)
 	}
 
 	own := sb.Status.Copy()

@@ -256,7 +256,7 @@ func (v *verification) addDifferences(differences []store.Difference) {
 
 // needsResync returns the hint for a difference that a repair cannot fix.
 func needsResync() prose.Text {
-	return "this cannot be repaired here: see `" + hints.Command("mirror", "resync") + "`"
+	return "this cannot be repaired here: see `" + hints.Command("mirror", "resync", "POOL/DIR") + "`"
 }
 
 // common returns the images and snapshots of local that remote has too.
