@@ -153,7 +153,7 @@ func (e parentsExports) Open(ctx context.Context, name string) (nbd.Device, erro
 	return e.Exports.Open(parentsContext{ctx}, name)
 }
 
-type parentsContext struct{ context.Context }
+type parentsContext struct{ context.Context } //nolint:containedctx // it is a context
 
 func (c parentsContext) Value(key any) any {
 	if value := c.Context.Value(key); value != os.Getpid() {
