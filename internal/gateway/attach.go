@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/transport"
 )
 
@@ -231,12 +232,12 @@ func (l *link) attach(
 	return conn, reply, err
 }
 
-// ownerSiteName returns the name of the site at which the link has last attached, or "".
-func (l *link) ownerSiteName() string {
+// ownerPlace returns the site at which the link has last attached, or zero.
+func (l *link) ownerPlace() hints.Place {
 	if s := l.ownerSite.Load(); s != nil {
-		return s.pin.Site().Name
+		return hints.Place{Site: s.pin.Site().Name}
 	}
-	return ""
+	return hints.Place{}
 }
 
 // reconcile compares the owner's reply to an attach with what the client has written. At a gateway, it records a loss

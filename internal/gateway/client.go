@@ -241,7 +241,7 @@ func (c *Client) resumeLinks() error {
 func (c *Client) startLink(s linkState, prepare func(*link)) *link {
 	env := c.clientEnv
 	l := &link{clientEnv: &env, ended: make(chan struct{}), state: s, holds: map[clienttable.Subject]*hold{}}
-	l.logger = hints.LogAt(c.logger, l.ownerSiteName)
+	l.logger = hints.LogAt(c.logger, l.ownerPlace)
 	l.next = 1
 	l.reserved = map[events.ImageID]*reservation{}
 	// The hour is only a placeholder. The cache resets the timer when it needs a later call of pump.

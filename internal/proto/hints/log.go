@@ -6,17 +6,19 @@ import (
 
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/prose"
+	"tidemark/internal/base/redact"
 )
 
 // LogAt returns a logger that names a site in the commands which its errors and other attributes quote, because the shell
-// of the log's reader may have another site selected. site returns the name, or "" while that is not known.
-func LogAt(log *slog.Logger, site func() string) *slog.Logger {
+// of the log's reader may have another site selected. An address would not do without that site's key. site returns the
+// zero Place while the site is not known.
+func LogAt(log *slog.Logger, site func() Place) *slog.Logger {
 	return slog.New(siteHandler{log.Handler(), site})
 }
 
 type siteHandler struct {
 	slog.Handler
-	site func() string
+	site func() Place
 }
 
 func (h siteHandler) Handle(ctx context.Context, r slog.Record) error {
@@ -39,10 +41,11 @@ func (h siteHandler) complete(a slog.Attr) slog.Attr {
 	switch value := a.Value.Any().(type) {
 	case error, prose.Text, prose.Texter:
 		return slog.String(a.Key, Redirect(prose.Of(value), func(s Step) string {
-			if s.At != (Place{}) {
+			here := h.site()
+			if s.At != (Place{}) && s.At != (Place{URL: redact.URL(here.URL)}) {
 				return ""
 			}
-			return Place{Site: h.site()}.Flags()
+			return Place{Site: here.Site}.Flags()
 		}))
 	}
 	return a

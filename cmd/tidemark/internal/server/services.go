@@ -74,7 +74,7 @@ func (p *process) createServices(context.Context) error {
 	scrubs := scrub.NewNode()
 	load := &job.Load{}
 	p.repositories.RememberIn(vfs.OS(), p.node.Data, p.log)
-	siteLog := hints.LogAt(p.log, func() string { return p.node.Site.Name })
+	siteLog := hints.LogAt(p.log, func() hints.Place { return hints.Place{Site: p.node.Site.Name, URL: p.node.URL} })
 	for _, name := range p.cfg.services {
 		var s service
 		log := siteLog.With("service", name)

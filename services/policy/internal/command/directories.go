@@ -226,7 +226,7 @@ func findPrimary(st *state.State, name events.DirectoryName) (*state.Directory, 
 func findReplica(st *state.State, name events.DirectoryName) (*state.Directory, error) {
 	d, err := st.FindActive(name)
 	if err == nil && d.Intent.Role == events.Master {
-		return nil, fault.New(fault.Busy, "the directory %s is not tracked: it is primary here (%s, or demote it first)", name, hints.Command("dir", "remove", name.String()))
+		return nil, fault.New(fault.Busy, "the directory %s is not tracked: it is primary here (`dir remove` deletes it, or demote it first)", name)
 	}
 	return d, err
 }
