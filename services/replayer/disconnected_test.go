@@ -40,6 +40,7 @@ func TestDisconnectedFollowerStopsUntilItIsSyncedAgain(t *testing.T) {
 	o.settle()
 
 	o.disconnected.Store(false) // the owner forgets; this site does not
+	o.head()
 	stop()
 	s, stop = startFollower(t, at)
 	sitetest.Eventually(t, "west stays disconnected", s.is(t, follow.Disconnected, "mirror resync --keep east --keep-refused vms/prod"))

@@ -45,11 +45,19 @@ func TestAuthorityVerifiesAServerThatTurnsTLSOn(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(secure.Stop)
+	inProcess, err := nats.Connect("", secure.InProcess())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer inProcess.Close()
+	secureID := inProcess.ConnectedServerId()
 	for _, b := range []*bus.Bus{early, listed} {
-		sitetest.Eventually(t, "the connection has TLS", func() bool {
-			_, err := b.Conn().TLSConnectionState()
-			return err == nil
+		sitetest.Eventually(t, "it has reconnected", func() bool {
+			return b.Conn().ConnectedServerId() == secureID
 		})
+		if _, err := b.Conn().TLSConnectionState(); err != nil { // it reads the status without a lock, so not during a reconnect
+			t.Error(err)
+		}
 	}
 	if _, err := bus.Reach(address, keys.Trusting(&tls.Config{RootCAs: x509.NewCertPool()})); !errors.Is(err, nats.ErrTLS) {
 		t.Errorf("with another authority: %v", err)
