@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/bits"
 	"os"
 	"path/filepath"
 	"strings"
@@ -222,9 +221,9 @@ func TestPeersRepairEachOther(t *testing.T) {
 	}
 }
 
+// It does not run in parallel: beside other tests the repair lasts for seconds, and is then no single burst.
 func TestImageRepairRestoresCutFiles(t *testing.T) {
 	tier.Medium(t)
-	t.Parallel()
 	east, west := newPair(t)
 	want := east.filledOwner()
 	must(east, api.SnapCreate, api.SnapRequest{Snapshot: "s"})
@@ -235,16 +234,13 @@ func TestImageRepairRestoresCutFiles(t *testing.T) {
 	}
 	east.rot(3)
 	const blocks = repairedSize/4*3/store.BlockSize + 1
-	began := time.Now()
 	if r := must(east, api.ImageRepair, api.ImageRequest{Image: "disk0"}); r.Damaged != blocks || r.Repaired != blocks || len(r.Left) > 0 {
 		t.Errorf("%+v", r)
 	}
 	if got, err := os.ReadFile(east.firstLayer(".img")); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("the file is not what the replica has: %v", err)
 	}
-	// A repair that lasts is announced again after a second, and then at doubling intervals.
-	most := 3 + bits.Len(uint(time.Since(began)/time.Second))
-	if s := east.status(); s.NeedAttention() || len(east.awaitRepairEvents(blocks)) > most {
+	if s := east.status(); s.NeedAttention() || len(east.awaitRepairEvents(blocks)) > 3 {
 		t.Errorf("the burst took many events, or the status is %+v", s.Damage)
 	}
 	if _, err := ask(west, api.ImageRepair, api.ImageRequest{Image: "disk0"}); fault.CodeOf(err) != fault.NotPrimary {

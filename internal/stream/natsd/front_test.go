@@ -103,13 +103,14 @@ func TestRingIsRecoveredAfterAKillInAChangeOfTheLimit(t *testing.T) {
 		change   func(*server.FileStreamInfo)
 		staged   bool // the change is in the new file, and has its checksum
 		replayed bool
+		damaged  bool // it must not get a valid checksum
 	}{
 		"the checksum is the old one":          {change: func(c *server.FileStreamInfo) { c.MaxBytes = 1 }, replayed: true},
 		"and the journal was created again":    {change: func(c *server.FileStreamInfo) { c.Created = c.Created.Add(-time.Hour) }, replayed: true},
 		"the server can finish the change":     {change: func(c *server.FileStreamInfo) { c.Description = "new" }, staged: true, replayed: true},
 		"the ring is that of an older journal": {change: func(c *server.FileStreamInfo) { c.Created = c.Created.Add(time.Hour) }},
-		"damage has hit the subject":           {change: func(c *server.FileStreamInfo) { c.Subjects = []string{"tesd.entries"} }},
-		"damage would drop the messages":       {change: func(c *server.FileStreamInfo) { c.MaxAge = 1 }},
+		"damage has hit the subject":           {change: func(c *server.FileStreamInfo) { c.Subjects = []string{"tesd.entries"} }, damaged: true},
+		"damage would drop the messages":       {change: func(c *server.FileStreamInfo) { c.MaxAge = 1 }, damaged: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -131,6 +132,9 @@ func TestRingIsRecoveredAfterAKillInAChangeOfTheLimit(t *testing.T) {
 			s := start(t, config(dir))
 			if err := s.cfg.rings.Settled(testStream, number); (err == nil) != c.replayed {
 				t.Errorf("settled: %v", err)
+			}
+			if c.damaged && !bytes.Equal(must(os.ReadFile(file))(t), old) {
+				t.Error("the damaged configuration has got a new checksum")
 			}
 			if config := must(os.ReadFile(filepath.Join(folder, "meta.inf")))(t); c.staged && !bytes.Contains(config, []byte(`"description":"new"`)) {
 				t.Errorf("the change is lost: %s", config)

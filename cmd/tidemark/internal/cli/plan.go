@@ -198,9 +198,8 @@ func (c *cli) moveGuests(
 	return cmp.Or(failure, err)
 }
 
-// printStep prints a finished step of a recovery plan, with the output of the program that the step ran. Other messages
-// get flags added to the tidemark commands that they quote. This text is printed unchanged, because a program's output
-// is not advice from Tidemark.
+// printStep prints a finished step of a recovery plan, with the output of the program that the step ran. A program's output
+// is not advice from Tidemark, so the text is printed unchanged.
 func (c *cli) printStep(s plan.Step) {
 	if c.JSON() {
 		return
