@@ -258,8 +258,8 @@ type Directory struct {
 }
 
 // Peer returns the NATS permissions of another site that shares a pool. The peer may look up the pool's directories. It
-// may copy the given directories, follow their journals and receive their heads. A peer of several pools has the grants
-// of all those pools; see [Join].
+// may copy the given directories, and follow their journals. A peer of several pools has the grants of all those pools;
+// see [Join].
 //
 // The peer may publish into no stream: it reports its position to the directory's host instead. Nor may it send any
 // request to JetStream, which would answer at a stream's subject too. The host reads the journal for it.
@@ -269,7 +269,7 @@ func Peer(_, pool string, directories ...Directory) Grant {
 		for _, request := range copyRequests() {
 			g.Publish = append(g.Publish, api.HostSubject(d.ID, request))
 		}
-		g.Subscribe = append(g.Subscribe, events.HeadSubject(d.ID), events.ElectedSubject(events.JournalStream(d.Name, d.ID)))
+		g.Subscribe = append(g.Subscribe, events.ElectedSubject(events.JournalStream(d.Name, d.ID)))
 	}
 	g.Publish = sortedSet(append(g.Publish, rpc.PaceSubjects))
 	g.Subscribe = sortedSet(g.Subscribe)

@@ -61,7 +61,7 @@ func FetchDetails(ctx context.Context, nc *nats.Conn, timeout time.Duration) (d 
 		return err
 	})
 	ask(condition.Receivers, func() (err error) {
-		d.Receivers, err = FetchReceivers(ctx, nc, api.NotifyListRequest{})
+		d.Receivers, err = api.NotifyList.Call(ctx, nc, api.NotifyListRequest{})
 		return err
 	})
 	ask(condition.Nodes, func() error {

@@ -1,35 +1,12 @@
 package overview
 
 import (
-	"context"
-	"errors"
 	"slices"
-	"strings"
-
-	"github.com/nats-io/nats.go"
 
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/condition"
 )
-
-// FetchReceivers asks all notifiers for the receivers of their notifications. It returns nil without asking if the NATS
-// server is known to refuse the request.
-func FetchReceivers(ctx context.Context, nc *nats.Conn, request api.NotifyListRequest) ([]api.NodeReceivers, error) {
-	if hasOutdatedUsers(nc.LastError()) {
-		return nil, nil
-	}
-	return api.NotifyList.Call(ctx, nc, request)
-}
-
-// hasOutdatedUsers reports whether a connection's last error shows that the configuration of an external NATS server
-// still has the users that release 0.4.0 or an earlier one wrote. These may not ask for the receivers. Each attempt would
-// wait for its timeout, and overwrite the last error, which may show that a stream's compaction was refused. NATS names
-// the refused subject only in the error's text.
-func hasOutdatedUsers(last error) bool {
-	return errors.Is(last, nats.ErrPermissionViolation) &&
-		(strings.Contains(last.Error(), api.NotifyList.Name) || strings.Contains(last.Error(), "$JS.API.STREAM."))
-}
 
 // ReceiverWarnings reports each receiver of notifications or heartbeats whose last delivery has failed, and each file
 // of receivers that a node cannot use. A receiver that fails at several nodes is reported once.

@@ -150,7 +150,7 @@ type connection struct{ nc *nats.Conn }
 func (c connection) records(ctx context.Context) []api.NodeReceivers {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	nodes, _ := overview.FetchReceivers(ctx, c.nc, api.NotifyListRequest{Records: true})
+	nodes, _ := api.NotifyList.Call(ctx, c.nc, api.NotifyListRequest{Records: true})
 	return nodes
 }
 

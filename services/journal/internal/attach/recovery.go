@@ -286,9 +286,8 @@ func (cc *clientConn) endReplay(ctx context.Context, report clientproto.Recovery
 
 // concludeRecovery decides which holds a client keeps after it has reconnected and replayed its requests, journals the
 // decision, and returns it for the client. report says what the client has open and what it has read. The client loses
-// an image if one of its writes was refused, or if it has read data that is now lost (unless the policy is lenient). It
-// also loses an image that was handed over, unless it can yield to another writer (report.Yields). The caller holds the
-// operation lock.
+// an image if one of its writes was refused, or if it has read data that is now lost (unless the policy is lenient). The
+// caller holds the operation lock.
 func (cc *clientConn) concludeRecovery(ctx context.Context, report clientproto.Recovery) (clientproto.RecoveryResult, error) {
 	srv := cc.server
 	if ctx.Err() != nil || srv.connOf(cc.id) != cc || srv.table.Get(cc.id) == nil {
@@ -311,11 +310,6 @@ func (cc *clientConn) concludeRecovery(ctx context.Context, report clientproto.R
 				stale[seen.Image] = fmt.Sprintf("it has read version %v of object %d of image %s, which is lost",
 					events.Position(seen.Version), seen.Object, cc.describeAsKnown(seen.Image).Name)
 			}
-		}
-	}
-	for _, h := range srv.table.Get(cc.id).Holds {
-		if h.HandedOver && !report.Yields {
-			stale[h.Image] = fmt.Sprintf("image %s was handed over", cc.describeAsKnown(h.Image).Name)
 		}
 	}
 
