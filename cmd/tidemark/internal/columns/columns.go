@@ -41,7 +41,7 @@ func (w *Writer) Write(p []byte) (int, error) { return w.text.Write(p) }
 func (w *Writer) Flush() error {
 	var out strings.Builder
 	var rows [][]string
-	for line := range strings.Lines(strings.Map(printable, w.text.String())) {
+	for line := range strings.Lines(w.text.String()) {
 		if strings.Contains(line, "\t") {
 			rows = append(rows, strings.Split(strings.TrimSuffix(line, "\n"), "\t"))
 			continue

@@ -33,7 +33,6 @@ func TestLayout(t *testing.T) {
 		{"errors move below their rows", 20, "DIR\tERROR\na\tsite east does not answer\nb\t-\nc\tfull\n", "DIR\na\n  site east does not\n  answer\nb\nc\n  full\n"},
 		{"a command stays whole", 16, "vms/a\ttidemark mirror resume vms/a\n", "vms/a\n  tidemark mirror resume vms/a\n"},
 		{"a command is not left out", 16, "A\tDO\tB\na\ttidemark status --all\tb\n", "A  DO  B\na      b\n  tidemark status --all\n"},
-		{"control characters are not executed", 80, "key\t\x1b[2J\n", "key  \ufffd[2J\n"},
 	} {
 		if got := printed(t, c.text, c.width); got != c.want {
 			t.Errorf("%s:\n%swant\n%s", c.name, got, c.want)

@@ -13,3 +13,19 @@ func TestMessagesAreOnlyText(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+// A pipe often ends at a terminal too, as with grep or less -R.
+func TestTablesAreOnlyText(t *testing.T) {
+	for _, width := range []int{0, 80} {
+		var printed strings.Builder
+		table := NewTable(&printed, width)
+		table.Row("key", "a\x1b[2Jb")
+		table.Line("c\x1b[2Jd")
+		if err := table.Flush(); err != nil {
+			t.Fatal(err)
+		}
+		if got, want := printed.String(), "key  a\ufffd[2Jb\nc\ufffd[2Jd\n"; got != want {
+			t.Errorf("width %d: got %q, want %q", width, got, want)
+		}
+	}
+}

@@ -45,7 +45,7 @@ func (t *Table) Row(cells ...any) {
 		if role, ok := cell.(events.Role); ok {
 			cell = overview.RoleName(role)
 		}
-		texts[i] = cmp.Or(OneLine(t.render(cell)), "-")
+		texts[i] = cmp.Or(columns.Printable(OneLine(t.render(cell))), "-")
 	}
 	if t.recording {
 		t.recorded = append(t.recorded, texts)
@@ -72,7 +72,7 @@ func (t *Table) Height(width int, messages ...prose.Text) (lines int) {
 func (t *Table) line(value any, width int) {
 	t.recording = false
 	text := strings.NewReplacer("\t", " ", "\n", " ").Replace(t.render(value))
-	_, _ = io.WriteString(t.w, wrapMessage(text, width)+"\n") // into memory
+	_, _ = io.WriteString(t.w, wrapMessage(columns.Printable(text), width)+"\n") // into memory
 }
 
 // Gap writes an empty line.
