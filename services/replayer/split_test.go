@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -333,6 +334,28 @@ func TestSessionsEndWithTheRole(t *testing.T) {
 		writable(replica, true)
 		primary, replica = replica, primary
 		replica.sameAs(primary)
+	}
+}
+
+// A replica tries twice a second while its peer is down.
+func TestOutageIsLoggedOnce(t *testing.T) {
+	t.Parallel()
+	p, _ := newPair(t)
+	f := p.follower.newFollower(&events.AcquireRequested{Directory: eastID, Role: events.Slave, Pool: "vms", Path: "/prod"})
+	log := sitetest.NewLog(t, "follower")
+	f.Dir.Log = slog.New(slog.NewTextHandler(log, nil))
+	outage := func(causes ...string) {
+		for _, cause := range causes {
+			err := fault.New(fault.Timeout, "%s", cause)
+			f.Status.AttemptFailed(t.Context(), err, time.Second)
+			f.Status.Enter(follow.Stopped, err)
+		}
+		f.Status.Enter(follow.Replaying, nil)
+	}
+	outage("no route", "no route", "refused", "refused")
+	outage("refused", "refused")
+	if n := strings.Count(log.String(), "not following"); n != 3 {
+		t.Errorf("%d lines for two causes, of which one has returned:\n%s", n, log)
 	}
 }
 

@@ -93,8 +93,10 @@ func (st *Status) AttemptFailed(ctx context.Context, err error, delay time.Durat
 		if len(st.dir.Peers()) == 0 {
 			st.ClearBlockage(ctx, "") // without peers there is no split brain
 		}
+		if last := st.Err(); last == nil || last.Error() != err.Error() { // an outage is logged once, not at each attempt
+			st.dir.Log.Warn("not following", "error", err)
+		}
 		st.Enter(Errored, err)
-		st.dir.Log.Warn("not following", "error", err)
 		return delay
 	}
 	if st.recordBlockage(state, err) {
