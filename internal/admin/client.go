@@ -186,7 +186,7 @@ func connectError(address, creds string, err error) error {
 		return fault.New(fault.Timeout, "NATS at %s %s", redact.URL(address), refused)
 	}
 	return fault.New(fault.Timeout,
-		"no NATS server answers at %s: is `tidemark serve` running there, or does --nats-url name another?", redact.URL(address))
+		"no NATS server answers at %s: is that the site's address, and is `tidemark serve` running there?", redact.URL(address))
 }
 
 // diagnose turns the error of a failed connection to NATS into one that names the likely cause. With several URLs, the
