@@ -230,6 +230,7 @@ func (c hosted) compare(ctx context.Context, o compare.Options) (compare.Result,
 		Store:    c.Store,
 		Node:     c.Dir.Service.Node.Name,
 		Timeouts: compare.DefaultTimeouts(),
+		Log:      c.Dir.Log,
 		Site:     compare.Others(others.Site()),
 		Peers:    compare.Others(peers),
 		Repair: func(ctx context.Context) error {

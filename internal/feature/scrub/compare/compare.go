@@ -2,6 +2,7 @@ package compare
 
 import (
 	"context"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -28,6 +29,7 @@ type Config struct {
 	// Repair repairs the store's known damage, as far as it can.
 	Repair   func(ctx context.Context) error
 	Timeouts Timeouts
+	Log      *slog.Logger
 }
 
 // Timeouts are the time limits of a comparison.
@@ -137,7 +139,7 @@ func Run(ctx context.Context, c Config, o Options) (Result, error) {
 func stagesOf(c Config) []stage {
 	var all []*voter
 	for i, other := range slices.Concat(c.Site, c.Peers) {
-		all = append(all, &voter{Other: other, peer: i >= len(c.Site), store: c.Store, timeouts: c.Timeouts})
+		all = append(all, &voter{Other: other, peer: i >= len(c.Site), store: c.Store, timeouts: c.Timeouts, log: c.Log})
 	}
 	site := all[:len(c.Site)]
 	stages := []stage{{depth: store.ReadNothing, voters: site}}

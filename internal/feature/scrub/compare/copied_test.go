@@ -155,7 +155,7 @@ func TestCloneWithChecksumsOfItsOwnFollowsItsSource(t *testing.T) {
 			clone.Integrity().SetParent(a.dir)
 		}
 		a.rot(20, 9)
-		a.run(compare.Config{Store: a.Store, Site: []compare.Other{{Copy: &twin{err: context.Canceled}}}}) // provisional checksums are no proof
+		a.run(compare.Config{Store: a.Store, Site: []compare.Other{{Copy: &twin{err: context.Canceled}}}, Log: a.config().Log}) // provisional checksums are no proof
 		if clone.run(compare.Config{Store: clone.Store}); clone.unproven() != blocks {
 			t.Fatalf("only %d blocks are unproven", clone.unproven())
 		}

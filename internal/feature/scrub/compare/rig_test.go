@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -203,7 +204,10 @@ func (c *twin) Exact(_ context.Context, ours lineage.History) (after, upTo event
 
 // config returns the configuration in which the given copies are peers, and all others are at the same site.
 func (c *twin) config(peers ...*twin) compare.Config {
-	config := compare.Config{Store: c.Store, Node: c.name, Repair: c.repair, Timeouts: compare.Timeouts{Request: sitetest.WaitTimeout, Lag: sitetest.WaitTimeout}}
+	config := compare.Config{
+		Store: c.Store, Node: c.name, Repair: c.repair, Log: slog.New(slog.DiscardHandler),
+		Timeouts: compare.Timeouts{Request: sitetest.WaitTimeout, Lag: sitetest.WaitTimeout},
+	}
 	for _, other := range c.rig.copies {
 		switch {
 		case slices.Contains(peers, other):

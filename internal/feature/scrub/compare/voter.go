@@ -3,6 +3,7 @@ package compare
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -55,6 +56,7 @@ type voter struct {
 	peer     bool
 	store    *store.Store
 	timeouts Timeouts
+	log      *slog.Logger
 
 	failure   error     // of the last request
 	askAgain  time.Time // after a slow failure
@@ -93,8 +95,12 @@ func (v *voter) ask(ctx context.Context, depth store.Depth, wanted []store.Showi
 	ctx, cancel := context.WithTimeout(ctx, v.timeouts.Request)
 	defer cancel()
 	a := answer{from: v, offers: map[place]account{}}
+	failedBefore := v.failure != nil
 	v.failure = v.collect(ctx, depth, wanted, &a)
 	if v.failure != nil {
+		if !failedBefore && !errors.Is(v.failure, repair.ErrNoCopy) && !errors.Is(ctx.Err(), context.Canceled) {
+			v.log.Warn("a scrub cannot compare with another copy", "copy", v.Name, "error", v.failure)
+		}
 		if took := time.Since(began); took >= slowFailure {
 			v.askAgain = time.Now().Add(restFactor * took)
 		}
