@@ -188,6 +188,24 @@ func TestReadOnlyOpeningReadsOldFormsAndLeavesThem(t *testing.T) {
 	}
 }
 
+// loadWithoutUpgrade does what [Open] does before the upgrade, for a store that has several short records.
+func loadWithoutUpgrade(t *testing.T, fs vfs.FS, dir string) *Store {
+	t.Helper()
+	lock, err := takeLock(fs, dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	meta, err := openMetadata(filepath.Join(dir, metaName), readWrite)
+	if err != nil {
+		t.Fatal(err)
+	}
+	st := newStore(fs, dir, lock, meta)
+	if err := st.load(); err != nil || len(st.completed) < 2 {
+		t.Fatalf("%d records are short: %v", len(st.completed), err)
+	}
+	return st
+}
+
 // bbolt writes past the filesystem of the test, so the crashes between its transactions are taken by hand.
 func TestUpgradeSurvivesACrashAtEveryStep(t *testing.T) {
 	j, dir := filledByAnEarlierRelease(t)
@@ -210,15 +228,7 @@ func TestUpgradeSurvivesACrashAtEveryStep(t *testing.T) {
 		}
 	}
 
-	lock, err := takeLock(crash, dir)
-	must(err)
-	meta, err := openMetadata(filepath.Join(dir, metaName), readWrite)
-	must(err)
-	st := newStore(crash, dir, lock, meta)
-	must(st.load())
-	if len(st.completed) < 2 {
-		t.Fatalf("only %d records are short", len(st.completed))
-	}
+	st := loadWithoutUpgrade(t, crash, dir)
 	st.completed = st.completed[:1] // as if a crash followed the first of several transactions
 	for _, step := range st.upgradeSteps() {
 		take()
@@ -249,10 +259,18 @@ func TestUpgradeSurvivesACrashAtEveryStep(t *testing.T) {
 }
 
 func TestUpgradeOfRecordsDoesNotNeedSpace(t *testing.T) {
+	_, dir := filledByAnEarlierRelease(t)
 	for cause, fails := range map[error]bool{syscall.ENOSPC: false, syscall.EDQUOT: false, syscall.EIO: true} {
-		step := unlessDiskIsFull(func() error { return &os.PathError{Op: "write", Err: cause} })
-		if err := step(); (err != nil) != fails {
-			t.Errorf("%v: %v", cause, err)
+		st := loadWithoutUpgrade(t, vfs.OS(), dir)
+		st.meta.broken = &os.PathError{Op: "write", Err: cause} // every transaction fails with it
+		for i, step := range st.upgradeSteps()[1:] {            // the format must be stored
+			if err := step(); (err != nil) != fails {
+				t.Errorf("step %d after the format, with %v: %v", i+1, cause, err)
+			}
+		}
+		st.meta.broken = nil
+		if err := st.closeFiles(); err != nil {
+			t.Fatal(err)
 		}
 	}
 }
