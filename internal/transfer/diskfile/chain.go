@@ -150,6 +150,16 @@ func (c *Conversion) checkLength(ctx context.Context, l layer, d description, vi
 		check.vpc()
 	case QED:
 		check.qed()
+	case Parallels:
+		check.parallels()
+		return cmp.Or(check.err, l.source.checkAloneInBundle())
+	case QCOW:
+		check.qcow()
+	case Bochs:
+		check.bochs()
+	case Cloop:
+		check.cloop()
+	case DMG: // its tables are at its end, so qemu-img cannot open a truncated file
 	default:
 		c.warn("%s has the format %.40q, so the import cannot check that it is complete", l.source, l.format)
 	}

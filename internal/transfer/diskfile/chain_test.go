@@ -2,7 +2,10 @@ package diskfile
 
 import (
 	"bytes"
+	"compress/zlib"
+	"encoding/base64"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -75,7 +78,7 @@ func describeTop(t *testing.T, kind, extents string) {
 	save(t, "top", fmt.Appendf(nil, "version=1\nCID=1\nparentCID=ffffffff\ncreateType=%q\n%s\n", kind, extents))
 }
 
-// qemu-img cannot make the files of the next four functions.
+// qemu-img cannot make the files of the following functions.
 
 func makeVMFSSparse(t *testing.T) {
 	file := make([]byte, 37*sectorBytes)
@@ -102,6 +105,61 @@ func makeSESparse(t *testing.T) {
 	}
 	save(t, "part", append(file, denseDisk()...))
 	describeTop(t, "seSparse", `RW 2048 SESPARSE "part"`)
+}
+
+func makeBochs(t *testing.T) {
+	file := make([]byte, sectorBytes)
+	for at, text := range map[int]string{0: "Bochs Virtual HD Image", 32: "Redolog", 48: "Growing"} {
+		copy(file[at:], text)
+	}
+	for at, value := range map[int]uint32{64: 2 << 16, 68: sectorBytes, 72: 256, 76: 1, 80: 4096, 88: 1 << 20} {
+		binary.LittleEndian.PutUint32(file[at:], value)
+	}
+	for i := range uint32(256) {
+		file = binary.LittleEndian.AppendUint32(file, i)
+	}
+	for extent := range slices.Chunk(denseDisk(), 4096) {
+		file = append(append(file, "\xff"+zeroes(sectorBytes-1)...), extent...)
+	}
+	save(t, "top", file)
+}
+
+func deflatedDisk(t *testing.T) []byte {
+	var deflated bytes.Buffer
+	w := zlib.NewWriter(&deflated)
+	_, err := w.Write(denseDisk())
+	check(t, errors.Join(err, w.Close()))
+	return deflated.Bytes()
+}
+
+func makeCloop(t *testing.T) {
+	file, block := make([]byte, 152), deflatedDisk(t)
+	copy(file, "#!/bin/sh\n#V2.0 Format\n")
+	for at, value := range map[int]int{128: 1 << 20, 132: 1, 140: len(file), 148: len(file) + len(block)} {
+		binary.BigEndian.PutUint32(file[at:], uint32(value))
+	}
+	save(t, "top", append(file, block...))
+}
+
+func makeDMG(t *testing.T) {
+	block, table, trailer := deflatedDisk(t), make([]byte, 244), make([]byte, sectorBytes)
+	copy(table, "mish")
+	for at, value := range map[int]uint32{204: 0x80000005, 224: 2048, 240: uint32(len(block))} {
+		binary.BigEndian.PutUint32(table[at:], value)
+	}
+	list := []byte("<data>" + base64.StdEncoding.EncodeToString(table) + "</data>")
+	copy(trailer, "koly\x00\x00\x00\x04\x00\x00\x02\x00")
+	for at, value := range map[int]int{0xd8: len(block), 0xe0: len(list), 0x1ec: 2048} {
+		binary.BigEndian.PutUint64(trailer[at:], uint64(value))
+	}
+	save(t, "top", slices.Concat(block, list, trailer))
+}
+
+func makeOldParallels(t *testing.T) {
+	file := header(load(t, "top"))
+	copy(file, "WithoutFreeSpace")
+	binary.LittleEndian.PutUint32(file[64:], uint32(file.le32(64)*file.le32(28))) // in sectors, not in clusters
+	save(t, "top", file)
 }
 
 func makeFlatWithOffset(t *testing.T) {
@@ -156,9 +214,16 @@ func cutFiles(t *testing.T, lengths func(file []byte) []int) {
 		{"flat with offset", VMDK, "part", "", makeFlatWithOffset},
 		{"vmfsSparse", VMDK, "part", "", makeVMFSSparse},
 		{"seSparse", VMDK, "part", "", makeSESparse},
+		{"parallels", Parallels, "top", "convert raw top -O parallels", nil},
+		{"old parallels", Parallels, "top", "convert raw top -O parallels", makeOldParallels},
+		{"qcow", QCOW, "top", "convert raw top -O qcow", nil},
+		{"qcow backing", QCOW, "base", "convert raw base -O qcow;create -f qcow top -b base -F qcow", nil},
+		{"bochs", Bochs, "top", "", makeBochs},
+		{"cloop", Cloop, "top", "", makeCloop},
+		{"dmg", DMG, "top", "", makeDMG},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			if !slices.Contains([]string{"deflate", "data file", "chain", "qed", "vhdx", "flat", "split sparse"}, c.name) {
+			if !slices.Contains([]string{"deflate", "data file", "chain", "qed", "vhdx", "flat", "split sparse", "parallels"}, c.name) {
 				tier.Long(t)
 			}
 			qemu, want := withDenseDisk(t), denseDisk()

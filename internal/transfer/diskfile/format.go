@@ -21,11 +21,20 @@ const (
 	VDI   Format = "vdi"
 	VPC   Format = "vpc" // files that end in .vhd
 	QED   Format = "qed"
+
+	Parallels Format = "parallels" // files that end in .hds
+	QCOW      Format = "qcow"      // version 1
+	DMG       Format = "dmg"
+	Bochs     Format = "bochs"
+	Cloop     Format = "cloop"
 )
 
 // Formats lists the names of the formats.
 func Formats() []string {
-	return []string{string(Raw), string(QCOW2), string(VMDK), string(VHDX), string(VDI), string(VPC), string(QED)}
+	return []string{
+		string(Raw), string(QCOW2), string(VMDK), string(VHDX), string(VDI), string(VPC), string(QED),
+		string(Parallels), string(QCOW), string(DMG), string(Bochs), string(Cloop),
+	}
 }
 
 // ParseFormat parses the name of a format.
@@ -47,6 +56,7 @@ const (
 
 	vpcMagic  = "conectix"
 	vmdkMagic = "KDMV"
+	dmgMagic  = "koly\x00\x00\x00\x04" // with the version; it begins the last sector
 )
 
 // header is the start of a file, or another structure in it.
@@ -70,9 +80,11 @@ var vmdkDescriptor = regexp.MustCompile(`(?m)^\s*createType\s*=`)
 func (h header) format() Format {
 	text, _, _ := bytes.Cut(h, []byte{0})
 	switch {
+	case h.has(0, "QFI\xfb\x00\x00\x00\x01"):
+		return QCOW
 	case h.has(0, "QFI\xfb"):
 		return QCOW2
-	case h.has(0, vmdkMagic), h.has(0, vmfsSparseMagic), vmdkDescriptor.Match(text):
+	case h.has(0, vmdkMagic), vmdkDescriptor.Match(text):
 		return VMDK
 	case h.has(0, "vhdxfile"):
 		return VHDX
@@ -82,37 +94,14 @@ func (h header) format() Format {
 		return VPC
 	case h.has(0, "QED\x00"):
 		return QED
+	case h.has(0, parallelsMagic), h.has(0, parallelsOldMagic):
+		return Parallels
+	case h.has(0, "Bochs Virtual HD Image"):
+		return Bochs
+	case h.has(0, "#!/bin/sh\n#V2.0 Format\n"):
+		return Cloop
 	}
 	return Raw
-}
-
-// packing is a compression or an archive that a disk may be downloaded in.
-type packing struct {
-	name   string
-	offset int
-	magic  string
-	// decompress writes the content to standard output. It is empty for an archive, which may hold several files.
-	decompress string
-}
-
-// packing returns the compression or archive that the header shows.
-func (h header) packing() (packing, bool) {
-	for _, p := range []packing{
-		{name: "gzip", magic: "\x1f\x8b\x08", decompress: "gzip -dc"},
-		{name: "xz", magic: "\xfd7zXZ\x00", decompress: "xz -dc"},
-		{name: "zstd", magic: "\x28\xb5\x2f\xfd", decompress: "zstd -dc"},
-		{name: "zstd", magic: "\x50\x2a\x4d\x18", decompress: "zstd -dc"}, // pzstd begins with a skippable frame
-		{name: "bzip2", offset: 4, magic: "1AY&SY", decompress: "bzip2 -dc"},
-		{name: "lz4", magic: "\x04\x22\x4d\x18", decompress: "lz4 -dc"},
-		{name: "zip", magic: "PK\x03\x04"},
-		{name: "7z", magic: "7z\xbc\xaf\x27\x1c"},
-		{name: "tar or ova", offset: 257, magic: "ustar"},
-	} {
-		if h.has(p.offset, p.magic) {
-			return p, true
-		}
-	}
-	return packing{}, false
 }
 
 // otherFile returns a phrase for the kind of other file to which this header of a disk file in format f refers, such as
@@ -122,7 +111,7 @@ func (h header) otherFile(f Format) string {
 	const qcow2BackingFile, qedFeatures, vmdkCapacity = 8, 16, 12 // offsets in the headers
 	const qedBackingFile = 1 << 0                                 // among the features
 	switch {
-	case f == QCOW2 && h.be64(qcow2BackingFile) != 0, f == QED && h.le64(qedFeatures)&qedBackingFile != 0:
+	case (f == QCOW2 || f == QCOW) && h.be64(qcow2BackingFile) != 0, f == QED && h.le64(qedFeatures)&qedBackingFile != 0:
 		return "a backing file"
 	case f == QCOW2 && h.hasQCOW2Feature(qcow2DataFile):
 		return "an external data file"
@@ -137,10 +126,10 @@ func (h header) otherFile(f Format) string {
 // unreadable returns the reason why qemu-img cannot read a disk file with this header in format f, or would read it
 // wrongly. It returns "" if the header shows no such problem.
 func (h header) unreadable(f Format) string {
-	const qcow2Encryption, vpcDiskType = 32, 60 // offsets in the headers
+	const qcow2Encryption, qcowEncryption, vpcDiskType = 32, 36, 60 // offsets in the headers
 	const vpcDifferencing = 4
 	switch {
-	case f == QCOW2 && h.be32(qcow2Encryption) != 0:
+	case f == QCOW2 && h.be32(qcow2Encryption) != 0, f == QCOW && h.be32(qcowEncryption) != 0:
 		return "is encrypted: convert it with qemu-img and its secret first"
 	case f == VPC && h.has(0, vpcMagic) && h.be32(vpcDiskType) == vpcDifferencing:
 		return "holds only the differences to a parent, which qemu-img would take for zeroes: merge the two first"

@@ -213,6 +213,55 @@ func (l *lengthCheck) qed() {
 	}
 }
 
+// qcow checks that a qcow file of version 1 has each cluster to which its two levels of tables point. A failure is
+// recorded in l.err.
+func (l *lengthCheck) qcow() {
+	const diskSize, clusterShift, tableShift, l1Offset = 24, 32, 33, 40 // offsets in the header
+	const compressed, shiftMax = 1 << 63, 16
+	h := l.read("header", 0, 48)
+	clusterBits, tableBits := h.field(clusterShift, 1)[0], h.field(tableShift, 1)[0]
+	if clusterBits > shiftMax || tableBits > shiftMax {
+		return
+	}
+	disk := division{size: h.be64(diskSize), unit: 1 << clusterBits}
+	entries := uint64(1) << tableBits
+	for i, l1 := range l.table(h.be64(l1Offset), disk.tables(entries), 8) {
+		if l1.be64(0) == 0 {
+			continue
+		}
+		for j, l2 := range l.table(l1.be64(0), entries, 8) {
+			switch entry := l2.be64(0); {
+			case entry&compressed != 0: // the length stands between the flag and the offset
+				offsetBits := 63 - clusterBits
+				l.need("data", entry&(1<<offsetBits-1), entry&^compressed>>offsetBits)
+			case entry != 0:
+				l.need("data", entry, disk.bytesOf(i*entries+j))
+			}
+		}
+	}
+}
+
+// bochs checks that a growing Bochs file has each extent that its catalog lists. A failure is recorded in l.err.
+func (l *lengthCheck) bochs() {
+	const headerSize, catalogEntries, bitmapSize, extentSize = 68, 72, 76, 80 // offsets in the header
+	const unallocated = math.MaxUint32
+	h := l.read("header", 0, sectorBytes)
+	data := h.le32(headerSize) + 4*h.le32(catalogEntries)
+	stride := division{size: h.le32(bitmapSize), unit: sectorBytes}.pieces()*sectorBytes + h.le32(extentSize)
+	for _, entry := range l.table(h.le32(headerSize), h.le32(catalogEntries), 4) {
+		if n := entry.le32(0); n != unallocated {
+			l.need("data", data+n*stride, stride)
+		}
+	}
+}
+
+// cloop checks that a cloop file reaches the end of its last block. A failure is recorded in l.err.
+func (l *lengthCheck) cloop() {
+	const blocks, offsets = 132, 136 // the offsets of the blocks are followed by that of their end
+	h := l.read("header", 0, offsets)
+	l.need("data", 0, l.read("tables", offsets+8*h.be32(blocks), 8).be64(0))
+}
+
 // partitionedBytes returns the least size of a raw disk according to its GPT or MBR, or zero if it has neither.
 func (h header) partitionedBytes() (size uint64) {
 	const backupHeader = 32                 // where a GPT's header has the sector of its backup, which is the disk's last

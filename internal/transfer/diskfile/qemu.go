@@ -45,11 +45,13 @@ type ConversionConfig struct {
 // complete and consistent, and finds the size of the disk. If the source is a pipe, it is first stored in a temporary
 // file.
 func NewConversion(ctx context.Context, s *Source, cfg ConversionConfig) (*Conversion, error) {
-	if err := s.checkUnpacked(cfg.Image, "--format", string(cfg.Format)); err != nil {
-		return nil, err
+	if cfg.Format != DMG { // refuse a pipe before it is stored, but a dmg file may begin with a compressed block
+		if err := s.checkUnpacked(cfg.Image, "--format", string(cfg.Format)); err != nil {
+			return nil, err
+		}
 	}
-	// A vpc file may show its format only in a footer. For a pipe, that can be checked only after the pipe is stored.
-	mayHaveOnlyFooter := s.file == nil && cfg.Format == VPC
+	// A vpc or dmg file may show its format only in a footer. For a pipe, that can be checked only after the pipe is stored.
+	mayHaveOnlyFooter := s.file == nil && (cfg.Format == VPC || cfg.Format == DMG)
 	if !mayHaveOnlyFooter {
 		if err := s.checkHeader(cfg); err != nil {
 			return nil, err
@@ -80,12 +82,15 @@ func NewConversion(ctx context.Context, s *Source, cfg ConversionConfig) (*Conve
 	return c, nil
 }
 
-// checkHeader refuses a source that has another format than the user has named, that qemu-img cannot read, or that names
-// other files without permission.
+// checkHeader refuses a source that is a container, that has another format than the user has named, that qemu-img cannot
+// read, or that names other files without permission.
 func (s *Source) checkHeader(cfg ConversionConfig) error {
+	if err := s.checkUnpacked(cfg.Image, "--format", string(cfg.Format)); err != nil {
+		return err
+	}
 	shown := s.shownFormat()
-	if shown == Raw && cfg.Format == VPC {
-		return fault.New(fault.Usage, "%s is not a vpc file, or has lost its end with the footer; if it is whole, it looks like --format raw", s)
+	if shown == Raw && (cfg.Format == VPC || cfg.Format == DMG) {
+		return fault.New(fault.Usage, "%s is not a %s file, or has lost its end with the footer; if it is whole, it looks like --format raw", s, cfg.Format)
 	}
 	if shown != cfg.Format {
 		return fault.New(fault.Usage, "%s is not a %s file; it looks like --format %s", s, cfg.Format, shown)

@@ -67,6 +67,7 @@ func TestFormatsAreConverted(t *testing.T) {
 	for options, f := range map[string]Format{
 		"": QCOW2, "-c -o compat=0.10": QCOW2, "-o subformat=monolithicSparse": VMDK, "-o subformat=streamOptimized": VMDK,
 		"-o block_size=1M": VHDX, "-o static=off": VDI, "-o force_size=on": VPC, "-o force_size=on,subformat=fixed": VPC, "-o cluster_size=64k": QED,
+		"-o cluster_size=128k": Parallels, "-q": QCOW,
 	} {
 		qemu("convert -f raw -O " + string(f) + " " + options + " disk.raw disk")
 		s := open(t, "disk", nil)
@@ -109,6 +110,7 @@ func TestOtherFilesAreOpenedOnlyIfAllowed(t *testing.T) {
 		want   string
 	}{
 		{"create -f qcow2 -F raw -b disk.raw top", QCOW2, "disk.raw", "a backing file"},
+		{"create -f qcow -F raw -b disk.raw top", QCOW, "disk.raw", "a backing file"},
 		{"create -f qed -F raw -b disk.raw top", QED, "disk.raw", "a backing file"},
 		{"convert -f raw -O qcow2 -o data_file=data disk.raw top", QCOW2, "data", "an external data file"},
 		{"convert -f raw -O vmdk -o subformat=monolithicFlat disk.raw top", VMDK, "top-flat", "other files as its extents"},
@@ -144,6 +146,7 @@ func TestBadFilesAreRefused(t *testing.T) {
 		{VPC, half, fault.Usage, "qemu-img cannot read disk as vpc"},
 		{QCOW2, func(b []byte) []byte { return b[:6] }, fault.Usage, "qemu-img cannot read disk as qcow2"},
 		{QCOW2, func(b []byte) []byte { b[35] = 2; return b }, fault.Usage, "is encrypted"},
+		{QCOW, func(b []byte) []byte { b[39] = 1; return b }, fault.Usage, "is encrypted"},
 		{QCOW2, func([]byte) []byte { return sampleDisk() }, fault.Usage, "looks like --format raw"},
 		{QCOW2, func([]byte) []byte { return []byte("\xfd7zXZ\x00") }, fault.Usage, "import - vms/a/b --format qcow2`"},
 		{VMDK, func(b []byte) []byte { clear(b[12:20]); return b }, fault.Usage, "its extents"},

@@ -49,6 +49,9 @@ func Open(ctx context.Context, name string, stdin io.Reader) (*Source, error) {
 	}
 	if err := s.readHead(ctx); err != nil {
 		s.Close()
+		if len(bundleFiles(name)) > 0 {
+			return nil, fault.New(fault.Usage, "%s is the folder of a Parallels disk: %s", s, parallelsAdvice)
+		}
 		return nil, fault.New(fault.Usage, "%s: %w", s.name, fileio.WithoutPath(err))
 	}
 	return s, nil
@@ -129,19 +132,28 @@ func (s *Source) Size() uint64 { return s.size }
 // String returns the source's name for messages.
 func (s *Source) String() string { return s.name }
 
+// lastSector returns the end of the source. For a pipe, that is the end of what has been copied so far.
+func (s *Source) lastSector() header {
+	if s.file == nil {
+		return s.tail
+	}
+	last := make(header, min(s.size, sectorBytes))
+	_, _ = s.file.ReadAt(last, int64(s.size)-int64(len(last))) // the import reads this sector again, and reports any error
+	return last
+}
+
 // shownFormat returns the disk format that the source appears to have. It looks at the header, and also at the last
-// sector, because a vpc file of fixed size has only a footer.
+// sector, because a dmg file and a vpc file of fixed size have only a footer.
 func (s *Source) shownFormat() Format {
-	f := s.head.format()
-	footer := s.tail
-	if s.size > sectorBytes {
-		footer = make(header, sectorBytes)
-		_, _ = s.file.ReadAt(footer, int64(s.size-sectorBytes)) // the import reads this sector again, and reports any error
-	}
-	if f == Raw && footer.has(0, vpcMagic) {
+	switch f, footer := s.head.format(), s.lastSector(); {
+	case f != Raw:
+		return f
+	case footer.has(0, vpcMagic):
 		return VPC
+	case footer.has(0, dmgMagic):
+		return DMG
 	}
-	return f
+	return Raw
 }
 
 // CheckRaw refuses a source that does not look like a raw disk. image is the name under which the disk is to be
@@ -158,20 +170,23 @@ func (s *Source) CheckRaw(image string) error {
 	return nil
 }
 
-// checkUnpacked refuses a source that is a compressed file or an archive. The error may suggest an import command, for
-// which image is the image's name, and flags are the options.
+// checkUnpacked refuses a source that is a [container]. The error may suggest an import command, for which
+// image is the image's name, and flags are the options.
 func (s *Source) checkUnpacked(image string, flags ...string) error {
-	p, packed := s.head.packing()
+	c, found := containerOf(s.head, s.lastSector())
 	switch {
-	case !packed:
+	case !found:
 		return nil
-	case p.decompress == "":
-		return fault.New(fault.Usage, "%s is a %s archive: extract the disk from it first", s, p.name)
+	case c.decompress == "":
+		return fault.New(fault.Usage, "%s is %s: %s", s, c.is, c.advice)
 	case s.path == stdinPath:
-		return fault.New(fault.Usage, "%s is compressed with %s: pass it through `%s` first", s, p.name, p.decompress)
+		return fault.New(fault.Usage, "%s is %s: pass it through `%s` first", s, c.is, c.decompress)
+	case strings.Contains(filepath.Base(s.path), ".vma."): // the import would only refuse it again
+		return fault.New(fault.Usage, "%s is %s, and named like a Proxmox backup (vma): pipe `%s %s` into `vma extract - FOLDER`, which writes its disks as raw files",
+			s, c.is, c.decompress, prose.Words(s.path))
 	}
 	command := hints.Command(append([]string{"image", "import", "-", image}, flags...)...)
-	return fault.New(fault.Usage, "%s is compressed with %s: pipe `%s %s` into `%s`", s, p.name, p.decompress, prose.Words(s.path), command)
+	return fault.New(fault.Usage, "%s is %s: pipe `%s %s` into `%s`", s, c.is, c.decompress, prose.Words(s.path), command)
 }
 
 // Copy passes the source's data to write, in ascending order, and returns the source's length. It skips holes and
@@ -206,7 +221,7 @@ func (s *Source) next(ctx context.Context, at uint64, buffer []byte) (off uint64
 		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 			err = nil
 		}
-		// Keep the stream's last sector, where a vpc file has its footer.
+		// Keep the stream's last sector, where some formats have a footer.
 		s.tail = append(s.tail, buffer[max(0, n-sectorBytes):n]...)
 		s.tail = s.tail[max(0, len(s.tail)-sectorBytes):]
 		return at, buffer[:n], err

@@ -32,8 +32,9 @@ missing. Zeroes take no space. The image is named IMAGE.importing until it is
 complete, and is removed if the import fails. After a kill, the next import of
 that name removes it.
 
-FILE is raw unless --format says otherwise. One that looks like another format, or
-is compressed, is refused without --format. Formats other than raw need qemu-img.
+FILE is raw unless --format says otherwise. Without --format, one that looks like
+another format, an archive, a backup, or a compressed or encrypted file is refused.
+--format raw takes any bytes as they are. Other formats need qemu-img.
 
 --timeout limits the wait for each answer (default here: 45s), not the whole import.`,
 	}
@@ -57,7 +58,7 @@ is compressed, is refused without --format. Formats other than raw need qemu-img
 		}
 		return c.Show(image, func(t *term.Table) { imageRows(t, image.Image) })
 	})
-	cmd.Flags().StringVar(&format, "format", "", "`format` of FILE: raw, qcow2, vmdk, vhdx, vdi, vpc (also vhd) or qed")
+	cmd.Flags().StringVar(&format, "format", "", "`format` of FILE: raw, qcow2, vmdk, vhdx, vdi, vpc (also vhd), qed, parallels, qcow, dmg, bochs or cloop")
 	cmd.Flags().BoolVar(&o.AllowOtherFiles, "allow-other-files", false, "read the backing files, data files and extents that FILE names; only for a file that you trust")
 	cmd.Flags().Var(&objectBytes, "object-size", "size of the image's objects, a power of two (default 4MiB)")
 	return cmd
