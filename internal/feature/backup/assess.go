@@ -17,8 +17,9 @@ import (
 
 // listing is what a series has last read from its repository.
 type listing struct {
-	repo     string    // empty until it has read one
-	since    time.Time // when it first read that
+	repo     string           // empty until it has read one
+	since    time.Time        // when it first read that
+	from     *repo.Repository // the handle that it was read through
 	calendar schedule.Calendar
 	backups  []good            // oldest first
 	omitted  map[string]string // of the newest backup, as in [repo.Backup].OmittedWhy
@@ -40,6 +41,25 @@ func (l listing) update(repo string, calendar schedule.Calendar, all []repo.Back
 		}
 	}
 	return next
+}
+
+// identity returns the [repo.Repository.Identity] of what was read, or "" if nothing was.
+func (l listing) identity() string {
+	if l.from == nil {
+		return ""
+	}
+	return l.from.Identity()
+}
+
+// assessUnread returns the status of a schedule that has not yet read the repository which has replaced its last one.
+// The caller holds the runner's lock.
+func (s *series) assessUnread(now time.Time) api.LastBackup {
+	out := api.LastBackup{Untried: true}
+	if overdue, why := s.trouble(now); why != nil {
+		out.Overdue = overdue
+		out.SetError(why)
+	}
+	return out
 }
 
 // assess returns the status of a schedule's backups: the newest backup that can be restored, whether a backup is
@@ -66,8 +86,9 @@ func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.T
 	newest.Time, _ = newest.date(s.opened)
 	out.BackupCoverage = s.images.omitted(listed)
 	out.Untried = !s.tried
-	if p.verifyInterval() > 0 && s.verified.Repo == p.repo() {
-		out.Verified = s.verified.Ended
+	verified := s.verified.about(listed.identity())
+	if p.verifyInterval() > 0 && verified.Repo == p.repo() {
+		out.Verified = verified.Ended
 	}
 	if overdue, why := s.trouble(now); why != nil {
 		out.Overdue = overdue
@@ -90,7 +111,7 @@ func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.T
 			out.Error += "; if no newer snapshot of the whole directory has arrived, check the schedules of its primary"
 		}
 	case out.Error == "":
-		out.Error = prose.Plain(s.verified.trouble(p, now))
+		out.Error = prose.Plain(verified.trouble(p, now))
 	}
 	if out.Error != "" && out.Diagnosis == nil {
 		// A nil diagnosis would make a reader of release 0.6.0 derive one from the text.

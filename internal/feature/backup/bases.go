@@ -210,9 +210,13 @@ func (s *shipper) storeBase(ctx context.Context, b *branch, previous repo.Backup
 
 	meter, release := s.meter(ctx, b.to)
 	defer release()
-	head, err = b.to.repo.Create(ctx, head, contents, meter)
+	opened, err := b.to.openSame(ctx, b.to.repo)
+	if err != nil {
+		return head, err
+	}
+	head, err = opened.Create(ctx, head, contents, meter)
 	if fault.CodeOf(err) == fault.NoSpace {
-		err = errors.Join(err, b.to.giveBack(ctx, b.to.repo, head))
+		err = errors.Join(err, b.to.giveBack(ctx, opened, head))
 	} else if err == nil {
 		b.to.present.add(time.Now(), head)
 	}
@@ -225,7 +229,8 @@ func (s *shipper) finishBase(ctx context.Context, made outcome[*branch]) bool {
 	b := made.value
 	s.basing = nil
 	s.update(func(p *progress) { p.makesBase = false })
-	if errors.Is(made.err, errRestoring) {
+	// A base for a repository that has been replaced is no failure of the present one, which the next round reads.
+	if errors.Is(made.err, errRestoring) || errors.Is(made.err, repo.ErrReplaced) {
 		return false
 	}
 	// ErrCutSpoiled means that an image was shrunk, replaced or removed while the base was read. The next attempt
@@ -380,7 +385,7 @@ func (s *shipper) removeIfExpired(ctx context.Context, to destination, base repo
 	if err != nil || slices.ContainsFunc(ends, needed) || to.pinned(base.ID) {
 		return false, err
 	}
-	if err := to.repo.Remove(ctx, base.ID); err != nil && fault.CodeOf(err) != fault.NotFound {
+	if err := to.repo.Remove(ctx, base.ID); err != nil && !repo.IsNoBackup(err) {
 		return false, err
 	}
 	s.cfg.Emit(s.plan.repo(), events.BackupExpired, fmt.Sprintf("%s of schedule %s, with its segments", base.ID, s.plan.Name))

@@ -67,6 +67,12 @@ func (p Plan) headCheckDue(last, now time.Time) bool {
 	return interval <= headIntervalMax && now.Sub(last).Round(interval) >= headIntervals*interval
 }
 
+// hasPaused reports whether a shipper has stored nothing for so long that a check before its next segment keeps it
+// within three requests for each interval. last is the time of its last segment.
+func (p Plan) hasPaused(last, now time.Time) bool {
+	return now.Sub(last).Round(p.interval()) >= headIntervals*p.interval()
+}
+
 // superseded returns the bases (whole backups) that a continuous backup no longer needs. bases is sorted oldest first.
 // The newest base that is older than the retention, and not lost, is still needed to restore the start of the retention
 // period. All bases before that one are superseded. The exception is a base that may hold an image which is now

@@ -165,7 +165,7 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *task, head repo.Back
 	j.setBackup(j.repository.describe(head, repo.Unfinished))
 	close(j.prepared)
 
-	opened, err := j.repository.open(ctx)
+	opened, err := r.openFor(ctx, o, j.repository, head.Scheduled)
 	if err != nil {
 		return j.repository.explain(err)
 	}
@@ -205,6 +205,20 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *task, head repo.Back
 			"see", hints.Command("backup", "verify", "--repo", j.repository.name))
 	}
 	return nil
+}
+
+// openFor opens the repository for a backup. The number of a scheduled one holds only where its series was listed.
+func (r *Runner) openFor(ctx context.Context, o *opening, repository *Repository, scheduled repo.Scheduled) (*repo.Repository, error) {
+	var listed *repo.Repository
+	r.mu.Lock()
+	if s := o.series[scheduled.Name]; s != nil {
+		listed = s.listed.from
+	}
+	r.mu.Unlock()
+	if listed == nil {
+		return repository.open(ctx)
+	}
+	return repository.openSame(ctx, listed)
 }
 
 // ancestryOf returns what a backup at a position records of the copy's history.

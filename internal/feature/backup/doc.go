@@ -27,6 +27,12 @@
 //
 // A failed segment changes nothing: the next has its blocks too. While the copy is inside a restore, nothing is cut.
 //
+// # Disks that take turns
+//
+// Whatever was read from a repository holds only for the handle through which it was read, and for those that are
+// [repo.Repository.SameAs] it. An opening that finds another repository wakes all series and shippers, which read theirs
+// again. Damage and verifications are stored at the node, and so are kept for each [repo.Repository.Identity].
+//
 // # When a step fails
 //
 // A job is recorded only in the file "backups" of the copy's folder, and does not outlast the opening of the copy.

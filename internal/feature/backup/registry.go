@@ -109,15 +109,25 @@ func (all *Repositories) sorted() []*Repository {
 	return slices.SortedFunc(maps.Values(all.byName), func(a, b *Repository) int { return cmp.Compare(a.name, b.name) })
 }
 
+// watchReplaced returns a channel that is closed when another repository has taken the place of the named one, or when
+// the node has gained a repository while it lacked that one.
+func (all *Repositories) watchReplaced(name string) <-chan struct{} {
+	return all.watchSignal(name, func(r *Repository) *wait.Signal { return &r.replaced })
+}
+
 // watchReadable returns a channel that is closed when failed work on the named repository is worth another try: when
 // the repository is added to the node, has reappeared, or has been verified by a command.
 func (all *Repositories) watchReadable(name string) <-chan struct{} {
+	return all.watchSignal(name, func(r *Repository) *wait.Signal { return &r.readable })
+}
+
+func (all *Repositories) watchSignal(name string, of func(*Repository) *wait.Signal) <-chan struct{} {
 	if all == nil {
 		return nil
 	}
 	added := all.added.Watch() // first, so that no addition is missed
 	if r := all.get(name); r != nil {
-		return r.readable.Watch()
+		return of(r).Watch()
 	}
 	return added
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sync/semaphore"
 	"golang.org/x/sync/singleflight"
@@ -71,6 +72,8 @@ type Repository struct {
 	// readable is notified when it is no longer gone, and when a command has verified backups, as an operator does after
 	// a repair.
 	readable wait.Signal
+	// replaced is notified when an opening has found another repository, or another copy, than the one before.
+	replaced wait.Signal
 
 	mu        sync.Mutex
 	access    *Access
@@ -104,6 +107,12 @@ func NewRepository(name string, readAccess ReadAccess) *Repository {
 		scheduled: semaphore.NewWeighted(scheduledMax), listing: semaphore.NewWeighted(scheduledMax), pruning: semaphore.NewWeighted(1),
 		verifying: semaphore.NewWeighted(1), resuming: semaphore.NewWeighted(resumingMax),
 	}
+}
+
+// destination is a repository as it was opened.
+type destination struct {
+	*Repository
+	repo *repo.Repository
 }
 
 // openError is the error of a repository that could not be opened.
@@ -168,6 +177,23 @@ func (r *Repository) openCurrent(ctx context.Context) (*repo.Repository, error) 
 	}
 }
 
+// openSame is open for work that depends on what was read through an earlier handle. It fails if the repository has
+// been replaced since.
+func (r *Repository) openSame(ctx context.Context, earlier *repo.Repository) (*repo.Repository, error) {
+	opened, err := r.open(ctx)
+	if err == nil && !opened.SameAs(earlier) {
+		return nil, repo.Replaced()
+	}
+	return opened, err
+}
+
+// hasReplaced reports whether the last opening has found another repository than that of a handle, which may be nil.
+func (r *Repository) hasReplaced(earlier *repo.Repository) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return earlier != nil && r.opened != nil && !r.opened.SameAs(earlier)
+}
+
 // isOpenAs reports whether the handle opened may still be used: it is the most recent handle, the node's settings for
 // the repository are unchanged, and the repository was not found missing. It sends no request to the storage.
 func (r *Repository) isOpenAs(opened *repo.Repository) bool {
@@ -191,14 +217,39 @@ func (r *Repository) reopen(ctx context.Context, access *Access) (*repo.Reposito
 		create := hints.Here("backup", "init", "--repo", r.name)
 		err = hints.Errorf("%w at its url: check that and the mount, or create one with `%s`", err, create)
 	}
-	if err == nil {
-		opened.UseDamageTable(r.table)
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		r.access = access
-		r.opened = opened
+	if err != nil {
+		return nil, err
 	}
-	return opened, err
+	return opened, r.adopt(ctx, access, opened)
+}
+
+// adopt makes a new handle the current one. If it is of another repository than the last, adopt replaces what the
+// process knows of backups and damage, and wakes the schedules, so that they read what they need again.
+func (r *Repository) adopt(ctx context.Context, access *Access, opened *repo.Repository) error {
+	r.mu.Lock()
+	replaces := r.opened != nil && !opened.SameAs(r.opened)
+	r.mu.Unlock()
+	began := time.Now()
+	var ids []string
+	var err error
+	if replaces {
+		if ids, err = opened.CommittedIDs(ctx); err != nil {
+			return err
+		}
+	}
+	if err := opened.UseDamageTable(ctx, r.table); err != nil {
+		return err
+	}
+
+	r.mu.Lock()
+	r.access = access
+	r.opened = opened
+	r.mu.Unlock()
+	if replaces {
+		r.present.replace(began, ids)
+		r.replaced.Notify()
+	}
+	return nil
 }
 
 // explain adds the repository's name to an error. It returns nil for nil.
@@ -310,20 +361,16 @@ func get(ctx context.Context, from *repo.Repository, id string, salvage bool) (r
 
 // listSeries returns the complete backups that one schedule has made of a directory, in the order of their making.
 // series identifies the schedule. A backup is left out if its position is not part of the given history; see ofSeries.
-func (r *Repository) listSeries(ctx context.Context, directory, series string, history lineage.History) ([]repo.Backup, error) {
-	opened, err := r.open(ctx) // before the wait for a turn, so that all callers learn at once of a repository that is gone
-	if err != nil {
-		return nil, r.explain(err)
+func (d destination) listSeries(ctx context.Context, directory, series string, history lineage.History) ([]repo.Backup, error) {
+	if err := d.listing.Acquire(ctx, 1); err != nil {
+		return nil, d.explain(err)
 	}
-	if err := r.listing.Acquire(ctx, 1); err != nil {
-		return nil, r.explain(err)
-	}
-	defer r.listing.Release(1)
-	all, err := opened.List(ctx, directory)
+	defer d.listing.Release(1)
+	all, err := d.repo.List(ctx, directory)
 	if err == nil {
-		err = opened.ReadFindings(ctx)
+		err = d.repo.ReadFindings(ctx)
 	}
-	return ofSeries(all, series, history), r.explain(err)
+	return ofSeries(all, series, history), d.explain(err)
 }
 
 // ofSeries selects the complete backups that one schedule has made, in the order of their making. series identifies the

@@ -90,6 +90,9 @@ func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
 		last.Diagnosis.Remedies = hints.Do("give this node the repository's file, as the error says; then", hints.Here("backup", "reload"))
 	} else {
 		last = s.assess(p, r.lastOf(p), repository.lost(), time.Now())
+		if s.listed.repo == p.repo() && repository.hasReplaced(s.listed.from) {
+			last = s.assessUnread(time.Now())
+		}
 		if shipper := o.shippers[p.Name]; shipper != nil {
 			last.Continuous = shipper.progress.assess(p.interval(), o.end(), repository.lost(), time.Now())
 			stillStarting := shipper.progress.current.IsZero() && !last.Continuous.Late
@@ -168,7 +171,7 @@ func (r *Runner) Preview(ctx context.Context, p Plan, next events.Instant) (ids 
 	}
 	ctx, cancel := context.WithTimeout(ctx, previewTimeout)
 	defer cancel()
-	all, err := r.list(ctx, o, repository, p)
+	all, _, err := r.list(ctx, o, repository, p)
 	if err != nil {
 		return nil, nil, fmt.Errorf("its backups cannot be listed: %w", err)
 	}

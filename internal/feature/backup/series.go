@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/base/fault"
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/backup/repo"
@@ -98,11 +97,12 @@ func (r *Runner) Wake() {
 
 // run is the loop of one schedule, until ctx ends or the schedule is removed. It makes an attempt whenever the goal
 // changes, which consists of the schedule's settings and the snapshot to back up. It repeats a failed attempt after a
-// delay, or as soon as the repository is back. It does not repeat an attempt that a user has cancelled.
+// delay, or as soon as the repository is back. It does not repeat an attempt that a user has cancelled. A repository
+// that has taken the place of another gets an attempt of its own.
 func (s *series) run(ctx context.Context) {
 	var tried goal
 	var retry <-chan time.Time
-	var repaired <-chan struct{}
+	var repaired, replaced <-chan struct{}
 	backoff := wait.Backoff{First: retryIntervalMin, Max: retryIntervalMax}
 	again := false
 	for ctx.Err() == nil {
@@ -118,6 +118,7 @@ func (s *series) run(ctx context.Context) {
 		if g := s.goalOf(p); g != tried || again {
 			before := tried
 			readable := s.cfg.Repositories.watchReadable(p.repo())
+			replaced = s.cfg.Repositories.watchReplaced(p.repo())
 			var err error
 			tried, err = s.attempt(ctx, p)
 			if ctx.Err() != nil {
@@ -146,6 +147,8 @@ func (s *series) run(ctx context.Context) {
 		case <-retry:
 			again = true
 		case <-repaired:
+			again = true
+		case <-replaced:
 			again = true
 		case <-changed:
 			wait.Sleep(ctx, snapshotInterval)
@@ -367,17 +370,23 @@ func (r *Runner) seriesOf(o *opening, p Plan) string {
 }
 
 // list returns the complete backups of a plan that belong to this copy's history, in the order of their making.
-func (r *Runner) list(ctx context.Context, o *opening, repository *Repository, p Plan) ([]repo.Backup, error) {
+// It also returns the handle through which it has read them.
+func (r *Runner) list(ctx context.Context, o *opening, repository *Repository, p Plan) ([]repo.Backup, *repo.Repository, error) {
+	opened, err := repository.open(ctx) // before the wait for a turn, so that all callers learn at once of a repository that is gone
+	if err != nil {
+		return nil, nil, repository.explain(err)
+	}
 	tags := o.Store.Tags()
-	all, err := repository.listSeries(ctx, r.cfg.Directory.String(), r.seriesOf(o, p), lineage.History{Tags: tags})
-	return slices.DeleteFunc(all, func(b repo.Backup) bool { return ofOtherClaim(b, tags) }), err
+	from := destination{Repository: repository, repo: opened}
+	all, err := from.listSeries(ctx, r.cfg.Directory.String(), r.seriesOf(o, p), lineage.History{Tags: tags})
+	return slices.DeleteFunc(all, func(b repo.Backup) bool { return ofOtherClaim(b, tags) }), opened, err
 }
 
 // read lists the schedule's backups in the repository, oldest first. It updates the status from them, and records the
 // newest as the last good backup.
 func (s *series) read(ctx context.Context, repository *Repository, p Plan) ([]repo.Backup, error) {
 	began := time.Now()
-	all, err := s.list(ctx, s.opened, repository, p)
+	all, from, err := s.list(ctx, s.opened, repository, p)
 	if err != nil {
 		return nil, err
 	}
@@ -385,7 +394,13 @@ func (s *series) read(ctx context.Context, repository *Repository, p Plan) ([]re
 	defer s.relisted.Notify()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	// The attempt may take hours, and meanwhile the status must not show what was wrong with another disk.
+	replaced := s.listed.from != nil && !from.SameAs(s.listed.from)
+	if s.overdue && (replaced || errors.Is(s.failure, repo.ErrGone)) {
+		s.failure = errReturned
+	}
 	s.listed = s.listed.update(p.repo(), s.calendar, all, began)
+	s.listed.from = from
 	delete(s.last, origin{Schedule: p.Name})
 	if len(all) > 0 {
 		s.setLast(p.repo(), all[len(all)-1])
@@ -462,7 +477,7 @@ func (s *series) removeExpired(ctx context.Context, repository *Repository, p Pl
 		return err
 	}
 
-	opened, err := repository.open(ctx)
+	opened, err := repository.openSame(ctx, s.listed.from) // only this goroutine changes the listing
 	if err != nil {
 		return err
 	}
@@ -472,7 +487,7 @@ func (s *series) removeExpired(ctx context.Context, repository *Repository, p Pl
 	versioned := sync.OnceValue(func() bool { return repository.keepsVersions(ctx) })
 	for _, id := range ids {
 		if err := opened.Remove(ctx, id); err != nil {
-			if fault.CodeOf(err) == fault.NotFound { // it is gone already
+			if repo.IsNoBackup(err) { // it is gone already
 				continue
 			}
 			return err

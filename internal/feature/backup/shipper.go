@@ -21,6 +21,8 @@ const (
 	baseRetryIntervalMax = time.Minute
 )
 
+var errParentLost = errors.New("the repository lacks the newest moment")
+
 // shipper makes the continuous backup of one plan. Like a series, it keeps all that it must remember in the repository.
 type shipper struct {
 	*Runner
@@ -42,16 +44,11 @@ type shipper struct {
 	baseFailures int       // in a row
 	nextBase     time.Time // the earliest
 	headChecked  time.Time
+	stored       time.Time // when it last stored a segment, or read the repository
 	auditing     <-chan outcome[audit]
 	audited      time.Time
 	auditWait    wait.Backoff
 	auditRetry   time.Time // zero unless the last has failed
-}
-
-// destination is a repository as it was opened.
-type destination struct {
-	*Repository
-	repo *repo.Repository
 }
 
 // branch is the newest moment in the repository, and the changes since.
@@ -120,6 +117,7 @@ func (s *shipper) run(ctx context.Context) {
 	ticker := time.NewTicker(s.plan.interval())
 	defer ticker.Stop()
 	verified := s.cfg.Repositories.watchReadable(s.plan.repo())
+	replaced := s.cfg.Repositories.watchReplaced(s.plan.repo())
 	s.round(ctx)
 	for ctx.Err() == nil {
 		select {
@@ -131,6 +129,9 @@ func (s *shipper) run(ctx context.Context) {
 			}
 		case found := <-s.auditing:
 			s.finishAudit(ctx, found)
+		case <-replaced:
+			replaced = s.cfg.Repositories.watchReplaced(s.plan.repo())
+			s.round(ctx)
 		case <-verified:
 			verified = s.cfg.Repositories.watchReadable(s.plan.repo())
 			s.auditWanted.Store(true)
@@ -179,11 +180,11 @@ func (s *shipper) abandon(ctx context.Context, why error) {
 }
 
 // round uploads the changes of one interval, and records the outcome for the status. If a concurrent operation has
-// spoiled the cut, which is the consistent view being uploaded, round tries once more. Waiting for a restore is no
-// failure.
+// spoiled the cut, which is the consistent view being uploaded, or a disk was swapped, round tries once more. Waiting for
+// a restore is no failure.
 func (s *shipper) round(ctx context.Context) {
 	err := s.advance(ctx)
-	if errors.Is(err, store.ErrCutSpoiled) {
+	if errors.Is(err, store.ErrCutSpoiled) || errors.Is(err, repo.ErrReplaced) {
 		err = s.advance(ctx)
 	}
 	waits := errors.Is(err, errRestoring)
@@ -235,6 +236,11 @@ func (s *shipper) advance(ctx context.Context) (err error) {
 	if s.branch != nil {
 		active, err = s.ship(ctx, s.branch, now)
 	}
+	if errors.Is(err, errParentLost) {
+		if err = s.giveUpBranch(ctx); err != nil {
+			return s.to.explain(err)
+		}
+	}
 	shipped := active && err == nil
 	if s.branch != nil && shipped && s.plan.headCheckDue(s.headChecked, now) {
 		if err := s.checkHead(ctx, now); err != nil {
@@ -283,23 +289,43 @@ func (s *shipper) checkHead(ctx context.Context, now time.Time) error {
 		return err
 	}
 
-	s.abandon(ctx, baseLost(base))
-	// Open the repository again, to check that its key is not lost too. A new base would then be useless.
-	opened, err := s.to.open(ctx)
-	if err == nil && opened != s.to.repo {
-		return errors.New("it was created again, or its file has changed")
+	return s.giveUpBranch(ctx)
+}
+
+// giveUpBranch handles the lack of an object that the branch needs. That is a loss, unless another repository has taken
+// the place of the branch's. It fails then, and if the key is lost too, because a new base would be useless.
+func (s *shipper) giveUpBranch(ctx context.Context) error {
+	_, err := s.to.openSame(ctx, s.to.repo)
+	if errors.Is(err, repo.ErrReplaced) {
+		return err
 	}
+	s.abandon(ctx, baseLost(s.branch.tip.Base.ID))
+	s.to.refresh(ctx) // a copy that cannot be told from its original may lack other backups too
 	return err
 }
 
-// connect makes s.to the opened repository of the schedule. It contacts the storage only at the first call, after a
-// failure, and when the node's settings for the repository have changed.
+// checkParent fails if the repository lacks the moment to which the next segment would be appended. Only this tells
+// some copies from their original. A bucket charges for the request, so it is asked only after a failure or a pause.
+func (s *shipper) checkParent(ctx context.Context, b *branch, now time.Time) error {
+	if !b.to.repo.InFolder() && !s.failed && !s.plan.hasPaused(s.stored, now) {
+		return nil
+	}
+	return b.to.repo.CheckTip(ctx, b.tip)
+}
+
+// connect makes s.to the opened repository of the schedule. It sends requests only at the first call, after a failure,
+// when the node's settings for the repository have changed, and when its disk has left.
 func (s *shipper) connect(ctx context.Context) error {
 	repository, err := s.repository(s.plan.repo())
 	if err != nil {
 		return err
 	}
-	if !s.failed && repository.isOpenAs(s.to.repo) {
+	// The branch stays, in case the disk comes back. Until then, its moment cannot be restored.
+	displaced := s.to.repo != nil && s.to.repo.Displaced(ctx)
+	if displaced {
+		s.update((*progress).forgetMoment)
+	}
+	if !s.failed && !displaced && repository.isOpenAs(s.to.repo) {
 		return nil
 	}
 	opened, err := repository.open(ctx)
@@ -314,6 +340,12 @@ func (s *shipper) connect(ctx context.Context) error {
 		return repository.explain(err)
 	}
 	s.to = to
+	s.stored = time.Now()
+	// What has failed or was checked before says nothing about this opening.
+	s.audited = time.Time{}
+	s.nextBase = time.Time{}
+	s.baseFailures = 0
+	s.update(func(p *progress) { p.basing = nil })
 	return nil
 }
 
@@ -340,6 +372,11 @@ func (s *shipper) ship(ctx context.Context, b *branch, now time.Time) (changed b
 	// inDoubt means that the repository may have a later moment than the tip, which a new segment must supersede.
 	changed = b.inDoubt || !b.tip.Shows(head, changes)
 	if changed {
+		if err := s.checkParent(ctx, b, now); repo.IsLost(err) {
+			return true, errParentLost
+		} else if err != nil {
+			return true, err
+		}
 		meter, release := s.meter(ctx, b.to)
 		defer release()
 		b.tip, err = b.to.repo.Append(ctx, b.tip, head, changes, meter)
@@ -348,6 +385,7 @@ func (s *shipper) ship(ctx context.Context, b *branch, now time.Time) (changed b
 			return true, err
 		}
 		b.to.present.noteShipped(now)
+		s.stored = now
 	}
 
 	b.current = now

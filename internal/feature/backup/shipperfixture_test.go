@@ -125,18 +125,20 @@ type contents map[string][]byte
 // shipping is a bucket, and the model of every position that any site has had. It needs the clock of package synctest.
 type shipping struct {
 	*testing.T
-	random *rand.Rand
-	bucket *fakeBucket
-	reader *Repository
-	opened *repo.Repository
-	keep   time.Duration
-	model  map[events.Position]contents
-	sites  uint16
+	random  *rand.Rand
+	bucket  *fakeBucket
+	storage repo.Storage // the bucket, unless a test has set another
+	reader  *Repository
+	opened  *repo.Repository
+	keep    time.Duration
+	model   map[events.Position]contents
+	sites   uint16
 }
 
 func newShipping(t *testing.T, seed uint64, chunkBytes int, keep time.Duration) *shipping {
 	w := &shipping{T: t, random: rand.New(rand.NewPCG(seed, 1)), keep: keep, model: map[events.Position]contents{0: {}}}
 	w.bucket = &fakeBucket{objects: map[string][]byte{}}
+	w.storage = w.bucket
 	_, err := repo.Init(t.Context(), w.bucket, "secret", repo.Settings{ChunkBytes: chunkBytes, WorkFactor: 1})
 	w.must(err)
 	w.reader = w.newRepository()
@@ -153,7 +155,7 @@ func (w *shipping) must(err error) {
 }
 
 func (w *shipping) newRepository() *Repository {
-	access := &Access{Storage: w.bucket, Password: "secret"}
+	access := &Access{Storage: w.storage, Password: "secret"}
 	return NewRepository("vault", func() (*Access, error) { return access, nil })
 }
 
@@ -211,6 +213,8 @@ type shippingSite struct {
 	runner *Runner
 	kill   func()
 
+	siteSchedules map[string]events.TreeScheduleSet
+
 	mu       sync.Mutex
 	messages []events.JournalMessage
 	trimmed  int
@@ -257,8 +261,9 @@ func (s *shippingSite) start() {
 	})
 	ctx, cancel := context.WithCancel(s.Context())
 	go repository.watch(ctx)
-	primary := &Primary{Released: func() {}, Logged: s.at, Drain: func(context.Context) error { return nil }}
-	detach := s.runner.Attach(ctx, Copy{Store: s.store, Journal: s, Ages: s.ages, Primary: primary, SiteSchedules: func() map[string]events.TreeScheduleSet { return nil }})
+	atOnce := func(context.Context) error { return nil }
+	primary := &Primary{Released: func() {}, Logged: s.at, Drain: atOnce, Settled: atOnce}
+	detach := s.runner.Attach(ctx, Copy{Store: s.store, Journal: s, Ages: s.ages, Primary: primary, SiteSchedules: func() map[string]events.TreeScheduleSet { return s.siteSchedules }})
 	s.kill = sync.OnceFunc(func() { cancel(); detach() })
 }
 

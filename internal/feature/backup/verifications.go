@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -23,7 +24,12 @@ const verifiedName = "backups-verified"
 
 // verification is the state of the verifications of a series.
 type verification struct {
-	Repo  string         `json:"repo"`
+	Repo string `json:"repo"`
+	// Of is the [repo.Repository.Identity] that was verified. Release 0.6.0 has recorded none.
+	Of string `json:"of,omitempty"`
+	// Absent has the verifications of the repositories that were in its place before, the latest first.
+	Absent []verification `json:"absent,omitempty"`
+
 	Ended events.Instant `json:"ended"` // the last that has read everything; zero: none
 	// LostBases are kept here, because the repository records only other damage.
 	LostBases []string  `json:"lost_bases,omitempty"`
@@ -31,6 +37,29 @@ type verification struct {
 	// began is set while one runs or waits for its turn.
 	began   time.Time
 	failure error
+}
+
+// absentMax bounds [verification].Absent. A repository that has dropped out is verified at its return.
+const absentMax = 32
+
+// about returns the state for the repository with an identity, and keeps the present one for the return of its own. An
+// empty identity changes nothing.
+func (v verification) about(identity string) verification {
+	if v.Of == "" || identity == "" || v.Of == identity {
+		v.Of = cmp.Or(v.Of, identity)
+		return v
+	}
+	next := verification{Of: identity}
+	absent := []verification{{Repo: v.Repo, Of: v.Of, Ended: v.Ended, LostBases: v.LostBases}}
+	for _, other := range v.Absent {
+		if other.Of == identity {
+			next = other
+		} else if len(absent) < absentMax {
+			absent = append(absent, other)
+		}
+	}
+	next.Absent = absent
+	return next
 }
 
 func (p Plan) verifyInterval() time.Duration {
@@ -80,6 +109,8 @@ func (s *series) runVerifications(ctx context.Context) {
 		shipper := s.opened.shippers[s.name]
 		hasBase := shipper != nil && shipper.progress.base != ""
 		hasBackups := s.listed.repo == p.repo() && (len(s.listed.backups) > 0 || hasBase)
+		v = v.about(s.listed.identity())
+		s.verified = v
 		s.mu.Unlock()
 		wanted := p.verifyInterval() > 0 && hasBackups
 		readable := s.cfg.Repositories.watchReadable(p.repo())
@@ -137,7 +168,7 @@ func (s *series) verifyOnce(ctx context.Context, p Plan, v verification) verific
 		s.cfg.Emit(p.repo(), events.BackupDamaged, detail)
 	}
 	if err == nil {
-		v = verification{Repo: p.repo(), Ended: events.InstantOf(time.Now()), LostBases: result.LostBases}
+		v = verification{Repo: p.repo(), Of: v.Of, Absent: v.Absent, Ended: events.InstantOf(time.Now()), LostBases: result.LostBases}
 		s.saveVerified(v)
 	} else if v.failure == nil && ctx.Err() == nil {
 		s.cfg.Emit(p.repo(), events.BackupFailed, fmt.Sprintf("schedule %s: verify its backups: %v", p.Name, err))
@@ -160,7 +191,7 @@ func (s *series) recheckLostBases(ctx context.Context, v verification) verificat
 		return v
 	}
 	opened, err := repository.open(ctx)
-	if err != nil {
+	if err != nil || opened.Identity() != v.Of {
 		return v
 	}
 	v.rechecked = time.Now()
@@ -185,7 +216,7 @@ func (s *series) verify(ctx context.Context, p Plan) (none repo.Verified, _ erro
 	}
 	defer repository.verifying.Release(1)
 	repository.refresh(ctx) // a backup whose head is gone would go unnoticed below
-	opened, err := repository.open(ctx)
+	opened, err := s.openToVerify(ctx, repository)
 	if err != nil {
 		return none, repository.explain(err)
 	}
@@ -210,7 +241,21 @@ func (s *series) verify(ctx context.Context, p Plan) (none repo.Verified, _ erro
 
 	meter := job.NewMeter(yieldingWhile(s.cfg.Load.Busy), job.Fixed(p.Settings.Backup.Bandwidth))
 	result, err := opened.Verify(ctx, ids, meter)
+	if err == nil { // in a bucket that was replaced meanwhile, all backups would only seem to have been removed
+		_, err = repository.openSame(ctx, opened)
+	}
 	return result, repository.explain(err)
+}
+
+// openToVerify opens the repository, unless it is another than the one for which the verification will be recorded.
+func (s *series) openToVerify(ctx context.Context, repository *Repository) (*repo.Repository, error) {
+	opened, err := repository.open(ctx)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err == nil && opened.Identity() != s.verified.Of {
+		return nil, repo.Replaced()
+	}
+	return opened, err
 }
 
 // readVerified returns the recorded verifications by schedule, and none if the file is missing or unreadable.

@@ -22,10 +22,14 @@ const (
 )
 
 // watch periodically rereads which backups the repository has and which are damaged, until ctx ends. It does so more
-// often while damage is known, so that the warning ends soon after a repair. Each service of a process calls it.
+// often while damage is known, so that the warning ends soon after a repair, and as soon as a disk is swapped.
+// Each service of a process calls it.
 func (r *Repository) watch(ctx context.Context) {
+	var place repo.Place
 	for wait.Sleep(ctx, damageInterval) {
-		if r.present.takeRefresh(time.Now()) || len(r.unrestorable()) > 0 {
+		before := place
+		place = r.locate(ctx)
+		if r.present.takeRefresh(time.Now()) || len(r.unrestorable()) > 0 || place != before {
 			r.refresh(ctx)
 		} else if r.gone.Load() {
 			// The storage had no repository at the last try. If it is back, open wakes the schedules, which would
@@ -33,6 +37,16 @@ func (r *Repository) watch(ctx context.Context) {
 			_, _ = r.open(ctx)
 		}
 	}
+}
+
+// locate returns which disk is at the repository's path, or zero if that is unknown. It sends no request to a bucket.
+func (r *Repository) locate(ctx context.Context) repo.Place {
+	access, err := r.readAccess()
+	if err != nil {
+		return repo.Place{}
+	}
+	_, place, _ := repo.Pin(ctx, access.Storage) // the next backup reports what is wrong
+	return place
 }
 
 // Report adds the repositories that have damaged backups to a host's report.

@@ -229,7 +229,7 @@ func (r *Repository) eachRecord(
 			continue // another program's
 		}
 		text, err := r.get(ctx, name, nil)
-		if errors.Is(err, errMissing) {
+		if err = r.unlessReplaced(ctx, err); errors.Is(err, errMissing) {
 			continue
 		} else if err != nil && !IsLost(err) {
 			return err

@@ -3,6 +3,7 @@ package repo
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -59,10 +60,11 @@ func (r *Repository) Create(ctx context.Context, b Backup, contents []Content, m
 	}
 
 	// A failed backup normally stays in the repository, so that no prune deletes the chunks that it has uploaded. It is
-	// removed in two cases. If it has filled the storage, no backup would succeed again. And if it belongs to a schedule
-	// and has stored no chunks, the schedule's retries would pile up such empty backups.
+	// removed in three cases. If it has filled the storage, no backup would succeed again. If it belongs to a schedule
+	// and has stored no chunks, the schedule's retries would pile up such empty backups. And if it has strayed into
+	// another repository, its heads would stop the prunes there.
 	ofSchedule := b.Scheduled.Name != "" || b.IsBase()
-	if fault.CodeOf(err) == fault.NoSpace || (ofSchedule && c.stored.Load() == 0) {
+	if fault.CodeOf(err) == fault.NoSpace || (ofSchedule && c.stored.Load() == 0) || errors.Is(err, ErrReplaced) {
 		_ = c.withdraw(ctx) // err says what is wrong, and a later success removes what is left
 	}
 	return b, err
@@ -101,6 +103,10 @@ func (c *creation) storeAll(ctx context.Context) error {
 		c.head.Sequence = max(c.head.Sequence, l.Sequence+1)
 	}
 	if err := c.storePending(ctx, 0); err != nil {
+		return err
+	}
+	// From here on, that head marks the repository in which the backup belongs.
+	if err := c.checkCurrent(ctx); err != nil {
 		return err
 	}
 	if err := c.readAvoided(ctx); err != nil {

@@ -11,14 +11,37 @@ import (
 )
 
 // UseDamageTable makes the repository record damage in t, so that the knowledge survives when the repository is opened
-// again. Call it before any other method.
-func (r *Repository) UseDamageTable(t *DamageTable) { r.table = t }
+// again. From then on, t tells only of this repository. Call it before any other method.
+func (r *Repository) UseDamageTable(ctx context.Context, t *DamageTable) error {
+	r.table = t
+	if t.current().Of == r.Identity() {
+		return nil
+	}
+	if err := t.syncing.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer t.syncing.Release(1)
+	t.change(func(s *tableState) { *s = s.about(r.Identity()) })
+	return nil
+}
+
+// lockTable acquires the table's semaphore syncing. It fails if the table has gone over to another repository.
+func (r *Repository) lockTable(ctx context.Context) error {
+	if err := r.table.syncing.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	if of := r.table.current().Of; of != "" && of != r.Identity() {
+		r.table.syncing.Release(1)
+		return Replaced()
+	}
+	return nil
+}
 
 // ReadFindings updates this process's table of damage from the findings in the repository. A finding is a stored note
 // that a backup cannot be restored whole, and other processes add and delete such notes. ReadFindings changes nothing
 // in the repository, and sends only one request if there is no damage.
 func (r *Repository) ReadFindings(ctx context.Context) error {
-	if err := r.table.syncing.Acquire(ctx, 1); err != nil {
+	if err := r.lockTable(ctx); err != nil {
 		return err
 	}
 	defer r.table.syncing.Release(1)
@@ -73,7 +96,7 @@ func (r *Repository) ReadFindings(ctx context.Context) error {
 // because they are listed, and delete the finding. Obsolete findings are deleted last, after their replacements are
 // stored, so that a damaged backup always has a finding.
 func (r *Repository) storeDamageTable(ctx context.Context) error {
-	if err := r.table.syncing.Acquire(ctx, 1); err != nil {
+	if err := r.lockTable(ctx); err != nil {
 		return err
 	}
 	defer r.table.syncing.Release(1)

@@ -32,11 +32,49 @@ type DamageTable struct {
 	state tableState
 }
 
+// absentMax bounds the repositories whose damage a table keeps while another one is in their place.
+const absentMax = 32
+
 type tableState struct {
+	// Of is the [Repository.Identity] that the state is about. It is empty before the first opening, and from release 0.6.0.
+	Of string `json:"of,omitempty"`
+	// Absent has the states of the repositories that were in its place before, by identity.
+	Absent map[string]tableState `json:"absent,omitempty"`
+
 	Findings map[string]tableEntry `json:"findings,omitempty"` // by the name of the object
 	Chunks   []chunkName           `json:"chunks,omitempty"`   // damaged, and in no record
 	// LostBases are in no record either, because a listing shows them.
 	LostBases []string `json:"lost_bases,omitempty"`
+}
+
+func (s tableState) isEmpty() bool { return len(s.Findings)+len(s.Chunks)+len(s.LostBases) == 0 }
+
+// about returns the state for the repository with an identity, and keeps the present one for the return of its own.
+func (s tableState) about(identity string) tableState {
+	if s.Of == "" || s.Of == identity {
+		s.Of = identity
+		return s
+	}
+	next := s.Absent[identity]
+	next.Of = identity
+	next.Absent = map[string]tableState{}
+	maps.Copy(next.Absent, s.Absent)
+	delete(next.Absent, identity)
+	if !s.isEmpty() && len(next.Absent) < absentMax {
+		s.Absent = nil
+		next.Absent[s.Of] = s
+	}
+	return next
+}
+
+// encode returns what is saved of the state. Without damage that does not depend on the repository, so only damage
+// creates a file.
+func (s tableState) encode() []byte {
+	if s.isEmpty() && len(s.Absent) == 0 {
+		s = tableState{}
+	}
+	text, _ := json.Marshal(s) // texts always encode
+	return text
 }
 
 type tableEntry struct {
@@ -63,7 +101,7 @@ func (t *DamageTable) Persist(saved []byte, save func([]byte) bool) (err error) 
 		s.LostBases = slices.DeleteFunc(s.LostBases, func(id string) bool { return !IsID(id) })
 
 		t.save = save
-		t.saved, _ = json.Marshal(s) // texts always encode
+		t.saved = s.encode()
 	})
 	return err
 }
@@ -72,7 +110,10 @@ func (t *DamageTable) Persist(saved []byte, save func([]byte) bool) (err error) 
 func (t *DamageTable) current() tableState {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	s := tableState{Findings: map[string]tableEntry{}, Chunks: slices.Clone(t.state.Chunks), LostBases: slices.Clone(t.state.LostBases)}
+	s := t.state
+	s.Findings = map[string]tableEntry{}
+	s.Chunks = slices.Clone(s.Chunks)
+	s.LostBases = slices.Clone(s.LostBases)
 	maps.Copy(s.Findings, t.state.Findings)
 	return s
 }
@@ -88,7 +129,7 @@ func (t *DamageTable) change(f func(*tableState)) {
 	t.state = s
 	t.mu.Unlock()
 
-	text, _ := json.Marshal(s) // texts always encode
+	text := s.encode()
 	if t.save == nil || bytes.Equal(text, t.saved) {
 		return
 	}

@@ -47,6 +47,13 @@
 // Segments share no object, and last exactly as long as their base, so they need no announcement. Their damage is a
 // finding about the base: see [LostSegment].
 //
+// # When another repository takes its place
+//
+// An open [Repository] belongs to one key and one [Place]. In a folder, every call checks the place, so no work reads or
+// changes another disk. A bucket has no place, and requests cost money. There, a backup checks the key after its first
+// head, and looks for that head after its commit; if either is gone, it takes back what it has stored. Segments under
+// another key are ignored, and pruned.
+//
 // # When a step fails
 //
 //   - A backup fails or is killed: its pending heads stay, and protect its chunks for the next attempt.
@@ -80,5 +87,5 @@
 //	damage    damage.go
 //	moments   moment.go gap.go disorder.go append.go tree.go lostbase.go
 //	lists     list.go segment.go overlay.go ancestry.go
-//	objects   repository.go key.go chunk.go damagetable.go
+//	objects   repository.go key.go place.go chunk.go damagetable.go
 package repo

@@ -236,8 +236,21 @@ func checkKeyLost(ctx context.Context, s Storage, code fault.Code) error {
 }
 
 // Open opens a repository. Decrypting its key with the password takes a good part of a second. So keep the result, and
-// call [Repository.Current] before each use.
+// call [Repository.Current] before each use. The result is bound to the present [Place] of the storage.
 func Open(ctx context.Context, s Storage, password string) (*Repository, error) {
+	s, place, err := Pin(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+	r, err := open(ctx, s, password)
+	if err != nil {
+		return nil, err
+	}
+	r.place = place
+	return r, nil
+}
+
+func open(ctx context.Context, s Storage, password string) (*Repository, error) {
 	found, err := keyNames(ctx, s)
 	if err != nil {
 		return nil, err
@@ -264,10 +277,28 @@ func Open(ctx context.Context, s Storage, password string) (*Repository, error) 
 // changed, the key is damaged, or the repository was deleted or replaced.
 func (r *Repository) Current(ctx context.Context) (bool, error) {
 	sealed, err := r.storage.Get(ctx, r.key.name, keyBytesMax)
-	if errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, ErrReplaced) || errors.Is(err, ErrGone) {
 		return false, nil
 	}
 	return err == nil && bytes.Equal(sealed, r.key.sealed), err
+}
+
+// unlessReplaced returns err, the error of reading an object. But if the key does not fit because the repository was
+// replaced, the object is not damaged, and the result says so.
+func (r *Repository) unlessReplaced(ctx context.Context, err error) error {
+	if !errors.Is(err, errOtherKey) {
+		return err
+	}
+	return cmp.Or(r.checkCurrent(ctx), err)
+}
+
+// checkCurrent fails unless the repository is [Repository.Current].
+func (r *Repository) checkCurrent(ctx context.Context) error {
+	current, err := r.Current(ctx)
+	if err == nil && !current {
+		return fault.New(fault.Busy, "its password has just changed, or %w", ErrReplaced)
+	}
+	return err
 }
 
 // ChangePassword stores the repository's key under a new password, and then deletes the key's earlier copies. A
@@ -279,13 +310,17 @@ func ChangePassword(ctx context.Context, s Storage, old, password string) error 
 	if old == password {
 		return fault.New(fault.Usage, "the new password is the old one")
 	}
+	s, _, err := Pin(ctx, s)
+	if err != nil {
+		return err
+	}
 	earlier, err := keyNames(ctx, s)
 	if err != nil {
 		return err
 	}
-	r, err := Open(ctx, s, old)
+	r, err := open(ctx, s, old)
 	if errors.Is(err, errPassword) { // the change may be complete already
-		_, err = Open(ctx, s, password)
+		_, err = open(ctx, s, password)
 		return err
 	} else if err != nil {
 		return err

@@ -201,7 +201,7 @@ func (r *Repository) putHead(ctx context.Context, name string, b Backup) error {
 func (r *Repository) getHead(ctx context.Context, name, id string) (b Backup, err error) {
 	text, err := r.get(ctx, name, nil)
 	if err != nil {
-		return b, err
+		return b, r.unlessReplaced(ctx, err)
 	}
 	if json.Unmarshal(text, &b) != nil || b.ID != id || slices.ContainsFunc(b.Images, func(i Image) bool { return len(i.Names) == 0 }) {
 		return Backup{}, damaged(name, "it is not the head of that backup")
@@ -278,6 +278,9 @@ func (r *Repository) headsOf(ctx context.Context, id string) (heads, error) {
 }
 
 var errNoBackup = errors.New("there is no backup")
+
+// IsNoBackup reports whether an error means that the repository lacks a backup, rather than that it is gone itself.
+func IsNoBackup(err error) bool { return errors.Is(err, errNoBackup) }
 
 func noBackup(id string) error { return fault.New(fault.NotFound, "%w %.60q", errNoBackup, id) }
 

@@ -3,6 +3,7 @@ package repo
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -64,7 +65,33 @@ func (r *Repository) findLostBases(ctx context.Context, prefix string) (lostBase
 			return nil, err
 		}
 	}
+	for run := range lost {
+		if foreign, err := r.isForeign(ctx, run); err != nil {
+			return nil, err
+		} else if foreign {
+			delete(lost, run)
+		}
+	}
 	return lost, nil
+}
+
+// isForeign reports whether all segments of a base were made for another repository. A writer stores such segments until
+// it notices that its bucket was replaced. They show no loss here, and a prune deletes them.
+func (r *Repository) isForeign(ctx context.Context, run string) (bool, error) {
+	all, err := names(ctx, r.storage, segmentsFolder+run)
+	if err != nil {
+		return false, err
+	}
+	for _, name := range all {
+		switch _, err := r.get(ctx, name, nil); {
+		case errors.Is(err, errOtherKey):
+		case err == nil || IsLost(err):
+			return false, nil
+		default:
+			return false, err
+		}
+	}
+	return r.Current(ctx) // otherwise it may be this key that is foreign
 }
 
 // IsLostBase reports whether only segments show that the backup has existed. Its Gap says so, and its time is a segment's.
@@ -122,5 +149,15 @@ func (r *Repository) withoutBase(ctx context.Context, id, run string) (Backup, e
 // CheckHead reads the head of a complete backup, with one request. [IsLost] matches its error if that is missing or damaged.
 func (r *Repository) CheckHead(ctx context.Context, id string) error {
 	_, err := r.getHead(ctx, backupsFolder+id, id)
+	return err
+}
+
+// CheckTip is [Repository.CheckHead] for the object that has committed a moment. A copy of the repository that is older
+// than the moment lacks it.
+func (r *Repository) CheckTip(ctx context.Context, tip Tip) error {
+	if tip.Segments() == 0 {
+		return r.CheckHead(ctx, tip.Base.ID)
+	}
+	_, err := r.get(ctx, tip.at.name(), nil)
 	return err
 }

@@ -14,14 +14,15 @@ const readerHeadsMax = 32
 // chunks in flight. Its methods may be called concurrently.
 type Reader struct{ r *Repository }
 
-// OpenReader is [Open] for a [Reader].
+// OpenReader is [Open] for a [Reader]. That changes nothing and checks what it reads, so it is bound to no [Place], and
+// goes on when its disk is mounted again.
 func OpenReader(ctx context.Context, s Storage, password string) (*Reader, error) {
-	r, err := Open(ctx, s, password)
+	r, err := open(ctx, s, password)
 	return &Reader{r}, err
 }
 
 // Fingerprint is the same for all copies of a repository, under any password, and for no other.
-func (r *Reader) Fingerprint() string { return r.r.hash([]byte("fingerprint"))[:32] }
+func (r *Reader) Fingerprint() string { return r.r.fingerprint() }
 
 // ChunkBytes returns the size of the repository's chunks.
 func (r *Reader) ChunkBytes() uint64 { return r.r.ChunkBytes() }

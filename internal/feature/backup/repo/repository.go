@@ -88,6 +88,7 @@ type limits struct {
 // Repository is an open repository. Its methods may be called concurrently.
 type Repository struct {
 	storage Storage
+	place   Place
 	key     key
 	limits  limits
 	table   *DamageTable
@@ -173,15 +174,18 @@ func (r *Repository) get(ctx context.Context, name string, buffer []byte) ([]byt
 		}
 		return packed, err
 	})
-	if err != nil {
+	if _, foreign := errors.AsType[*age.NoIdentityMatchError](err); foreign {
+		return buffer, fault.New(fault.Corrupt, "%s is %w: %w", name, errDamaged, errOtherKey)
+	} else if err != nil {
 		return buffer, damaged(name, err.Error())
 	}
 	return buffer, nil
 }
 
 var (
-	errMissing = errors.New("missing")
-	errDamaged = errors.New("damaged")
+	errMissing  = errors.New("missing")
+	errDamaged  = errors.New("damaged")
+	errOtherKey = errors.New("the repository's key does not fit it")
 )
 
 func damaged(name, why string) error {

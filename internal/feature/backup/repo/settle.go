@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 
 	"tidemark/internal/base/fault"
 )
@@ -44,6 +45,9 @@ func (c *creation) settle(ctx context.Context) error {
 	for round := 1; round <= roundsMax; round++ {
 		if err := c.storePending(ctx, round); err != nil {
 			c.listInDoubt = true // the failed put may still arrive, which [creation.withdraw] must allow for
+			return err
+		}
+		if err := c.checkBegunHere(ctx); err != nil {
 			return err
 		}
 		if err := c.readAvoided(ctx); err != nil {
@@ -154,6 +158,11 @@ func (c *creation) commit(ctx context.Context) error {
 	} else if err != nil { // it may have been discarded
 		return fmt.Errorf("backup %s was stored, but could not be confirmed; it counts only if it is listed as complete: %w", c.head.ID, err)
 	}
+	if !c.beganIn(h) {
+		if err := c.takeBackIfStrayed(ctx, h); err != nil {
+			return err
+		}
+	}
 	_ = c.deleteAll(ctx, h.pending[c.head.ID]) // pending heads that stay do no harm, and the next backup deletes them
 	if !h.committed[c.head.ID] {
 		return fault.New(fault.Corrupt, "the storage does not list the backup that it has just stored")
@@ -161,11 +170,42 @@ func (c *creation) commit(ctx context.Context) error {
 	return nil
 }
 
+func (c *creation) firstHead() string { return pendingFolder + c.head.ID + ".0" }
+
+func (c *creation) beganIn(h heads) bool { return slices.Contains(h.pending[c.head.ID], c.firstHead()) }
+
+// checkBegunHere fails if the storage lacks the backup's first pending head. Otherwise a backup would store all its
+// chunks again in a bucket that has replaced its own.
+func (c *creation) checkBegunHere(ctx context.Context) error {
+	found, err := names(ctx, c.storage, c.firstHead())
+	if err != nil || len(found) > 0 {
+		return err
+	}
+	return c.unlessDiscarded(ctx, nil)
+}
+
+// takeBackIfStrayed fails, and deletes the heads h of the backup, if its commit has gone to a bucket that has replaced
+// its own, and cannot restore it. The lack of the first pending head does not prove that, because
+// [Repository.DiscardEarlier] deletes it after a commit.
+func (c *creation) takeBackIfStrayed(ctx context.Context, h heads) error {
+	err := c.checkCurrent(ctx)
+	if err == nil {
+		err = c.eachPart(ctx, c.head.Images, func(Image, []entry) error { return nil })
+	}
+	if !errors.Is(err, ErrReplaced) && !errors.Is(err, errMissing) {
+		return err
+	}
+	return errors.Join(Replaced(), c.deleteAll(ctx, h.of(c.head.ID)))
+}
+
 // unlessDiscarded returns err, unless the backup has been removed while it was being made. That explains why its
-// objects are missing, so the result then reports the removal instead.
+// objects are missing, so the result then reports the removal instead. The same goes for a replaced bucket.
 func (c *creation) unlessDiscarded(ctx context.Context, err error) error {
-	if _, gone := c.headsOf(ctx, c.head.ID); errors.Is(gone, errNoBackup) {
+	switch h, gone := c.headsOf(ctx, c.head.ID); {
+	case errors.Is(gone, errNoBackup):
 		return errDiscarded()
+	case gone == nil && !c.beganIn(h):
+		return Replaced()
 	}
 	return err
 }

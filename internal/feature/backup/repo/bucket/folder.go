@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -33,6 +34,7 @@ type folder struct {
 	root    string
 	timeout time.Duration
 	calls   chan struct{}
+	pin     *pin // nil: it uses whatever is at root
 }
 
 func newFolder(root string, stall time.Duration) *folder {
@@ -57,7 +59,7 @@ func call[T any](ctx context.Context, f *folder, work func() (T, error)) (none T
 			slots = nil // work starts only once: a send on a nil channel is never ready
 			go func() {
 				var err error
-				result, err = work()
+				result, err = inPlace(f, work)
 				<-f.calls
 				done <- err
 			}()
@@ -99,7 +101,7 @@ func (f *folder) checkPresent(name string) error {
 	}
 	_, err := os.Stat(f.path(keysFolder))
 	if errors.Is(err, fs.ErrNotExist) {
-		return fault.New(fault.NotFound, "the repository in %s is gone: is its volume mounted?", f.root)
+		return f.goneError()
 	}
 	return err
 }
@@ -158,7 +160,8 @@ func (f *folder) Put(ctx context.Context, name string, data []byte) error {
 		if err != nil {
 			return err
 		}
-		if err = writeAndClose(temp, data); err == nil {
+		// After this check the file is known to be at the right place, and at any other the rename does not find it.
+		if err = cmp.Or(writeAndClose(temp, data), f.checkPlace()); err == nil {
 			err = f.inFolder(dir, func() error { return os.Rename(temp.Name(), f.path(name)) })
 		}
 		if err != nil {
@@ -232,11 +235,26 @@ func (f *folder) List(ctx context.Context, prefix string, each func(string)) err
 // after its chunks have been pruned.
 func (f *folder) Delete(ctx context.Context, name string) error {
 	return f.do(ctx, func() error {
-		if err := os.Remove(f.path(name)); errors.Is(err, fs.ErrNotExist) {
+		err := f.remove(name)
+		if errors.Is(err, fs.ErrNotExist) {
 			return f.checkPresent(name)
-		} else if err != nil {
-			return err
 		}
-		return vfs.OS().SyncDir(f.path(path.Dir(name)))
+		return err
 	})
+}
+
+// remove deletes a file through its open folder, so that a swap after the check cannot lead it to another disk.
+func (f *folder) remove(name string) error {
+	dir, err := os.OpenRoot(f.path(path.Dir(name)))
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	if err := f.checkPlace(); err != nil {
+		return err
+	}
+	if err := dir.Remove(path.Base(name)); err != nil {
+		return fmt.Errorf("%s: %w", dir.Name(), err)
+	}
+	return vfs.OS().SyncDir(dir.Name())
 }
