@@ -30,6 +30,7 @@ type scrubCheck func(s *harness.Site, directory string, copies int)
 // storedPair returns the two sites of an unpacked archive, which have not been started.
 func storedPair(t *testing.T, dir string, flags ...string) (east, west *harness.Site) {
 	east, west = harness.StoredSite(t, dir, "east"), harness.StoredSite(t, dir, "west")
+	west.NATS = "127.83.18.2:14392" // as east has stored it; at another address, east reaches west only after its hello
 	east.Flags, west.Flags = append(east.Flags, flags...), append(west.Flags, flags...)
 	return east, west
 }
