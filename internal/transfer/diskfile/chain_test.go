@@ -379,3 +379,18 @@ func TestVMDKWhoseParentHasChanged(t *testing.T) {
 	qemu("convert raw base -O vmdk")
 	topIsRefused(t, VMDK, fault.Internal, `"./base" was changed or replaced`)
 }
+
+// The check would read the one table again for each entry that points to it, which takes hours in a larger file.
+func TestTablesThatOverlapAreRefused(t *testing.T) {
+	const clusterBits, tableBits, tables, l1Offset, l2Offset = 9, 9, 64, 512, 1024
+	file := make([]byte, l2Offset+8<<tableBits)
+	binary.BigEndian.PutUint64(file[24:], tables<<tableBits<<clusterBits)
+	file[32], file[33] = clusterBits, tableBits
+	binary.BigEndian.PutUint64(file[40:], l1Offset)
+	for i := range tables {
+		binary.BigEndian.PutUint64(file[l1Offset+8*i:], l2Offset)
+	}
+	l := newLengthCheck(t.Context(), open(t, fileWith(t, file), nil))
+	l.qcow()
+	refused(t, l.err, fault.Corrupt, "tables overlap")
+}

@@ -23,6 +23,7 @@ type lengthCheck struct {
 	source      *Source
 	interrupted func() error
 	err         error
+	tableBytes  uint64 // read so far
 }
 
 func newLengthCheck(ctx context.Context, s *Source) *lengthCheck {
@@ -69,6 +70,10 @@ func (l *lengthCheck) table(off, entries, width uint64) iter.Seq2[uint64, header
 		for i := uint64(0); i < entries && l.err == nil; {
 			count := min(entries-i, tableReadEntries)
 			batch := l.read("tables", off+i*width, count*width)
+			l.tableBytes += count * width
+			if l.err == nil && l.tableBytes > l.source.size { // otherwise a small file could be read over and over
+				l.err = fault.New(fault.Corrupt, "%s is damaged: its tables overlap", l.source)
+			}
 			for entry := range slices.Chunk(batch, int(width)) {
 				if l.err != nil || !yield(i, entry) {
 					return
