@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"bytes"
 	"fmt"
 	"strings"
 	"testing"
@@ -170,6 +171,26 @@ func TestPoolIsNotRestoredWithoutAnUnreadableDirectory(t *testing.T) {
 		}
 		if _, err := s.choose("", 0); err != nil {
 			s.Errorf("the other directory: %v", err)
+		}
+	})
+}
+
+// Damage to the header of a segment makes it look like one of another repository, whose base would be pruned.
+func TestLostBaseWithOnlyDamagedSegmentsIsNamed(t *testing.T) {
+	withBase(t, time.Minute, func(s *shippingSite) {
+		for i := range uint64(9) { // up to a base that has data
+			s.shipBlock(i)
+		}
+		s.kill()
+		run, _ := s.loseHead()
+		for _, name := range s.bucket.under("segments/" + run) {
+			sealed, err := s.bucket.Get(s.Context(), name, 0)
+			s.must(err)
+			stanza := []byte("-> X25519 ")
+			s.must(s.bucket.Put(s.Context(), name, bytes.Replace(sealed, stanza, []byte("-> X25518 "), 1)))
+		}
+		if damaged := s.damagedOf(); len(damaged) != 1 {
+			s.Errorf("%+v", damaged)
 		}
 	})
 }

@@ -76,19 +76,22 @@ func (r *Repository) findLostBases(ctx context.Context, prefix string) (lostBase
 }
 
 // isForeign reports whether all segments of a base were made for another repository. A writer stores such segments until
-// it notices that its bucket was replaced. They show no loss here, and a prune deletes them.
+// it notices that its bucket was replaced. They show no loss here, and a prune deletes them. A segment with a damaged
+// header looks the same, so the base's lists of chunks count too.
 func (r *Repository) isForeign(ctx context.Context, run string) (bool, error) {
-	all, err := names(ctx, r.storage, segmentsFolder+run)
-	if err != nil {
-		return false, err
-	}
-	for _, name := range all {
-		switch _, err := r.get(ctx, name, nil); {
-		case errors.Is(err, errOtherKey):
-		case err == nil || IsLost(err):
-			return false, nil
-		default:
+	for _, prefix := range []string{segmentsFolder + run, listsFolder + run + "-"} {
+		all, err := names(ctx, r.storage, prefix)
+		if err != nil {
 			return false, err
+		}
+		for _, name := range all {
+			switch _, err := r.get(ctx, name, nil); {
+			case errors.Is(err, errOtherKey):
+			case err == nil || IsLost(err):
+				return false, nil
+			default:
+				return false, err
+			}
 		}
 	}
 	return r.Current(ctx) // otherwise it may be this key that is foreign
