@@ -72,7 +72,7 @@ type Repository struct {
 	// readable is notified when it is no longer gone, and when a command has verified backups, as an operator does after
 	// a repair.
 	readable wait.Signal
-	// replaced is notified when an opening has found another repository, or another copy, than the one before.
+	// replaced is notified when a disk has arrived, and when an opening has found another repository than the one before.
 	replaced wait.Signal
 
 	mu        sync.Mutex

@@ -163,23 +163,45 @@ func TestEachDiskHasItsOwnVerification(t *testing.T) {
 	})
 }
 
+// startDaily restarts the site with only a daily schedule, whose backup is due.
+func (d drive) startDaily() {
+	image := d.store.Images()[0].ID
+	d.operate(events.SnapshotsCreated{Name: "n", First: d.store.NextSnapshotID(), Images: []events.ImageID{image}, Group: true}, func(contents) {})
+	d.kill()
+	settings := events.ScheduleSettings{EverySeconds: 86400, Backup: events.BackupSettings{Repo: "vault", Last: 1}}
+	d.siteSchedules = map[string]events.TreeScheduleSet{"daily": {Settings: settings, At: events.InstantOf(time.Now())}}
+	d.pass(26 * time.Hour)
+	d.start()
+}
+
+// lastDaily lets the site notice a swap, and returns the status of the schedule of startDaily.
+func (d drive) lastDaily() *api.LastBackup {
+	d.pass(2 * damageInterval)
+	schedules, _ := d.runner.Describe()
+	return schedules[0].LastBackup
+}
+
 func TestScheduleBacksUpToEachDisk(t *testing.T) {
 	withDrive(t, func(d drive) {
-		image := d.store.Images()[0].ID
-		d.operate(events.SnapshotsCreated{Name: "n", First: d.store.NextSnapshotID(), Images: []events.ImageID{image}, Group: true}, func(contents) {})
-		d.kill()
-		settings := events.ScheduleSettings{EverySeconds: 86400, Backup: events.BackupSettings{Repo: "vault", Last: 1}}
-		d.siteSchedules = map[string]events.TreeScheduleSet{"daily": {Settings: settings, At: events.InstantOf(time.Now())}}
-		d.pass(26 * time.Hour)
-		d.start()
+		d.startDaily()
 		for range 3 {
-			d.pass(2 * damageInterval)
-			schedules, _ := d.runner.Describe()
-			last := schedules[0].LastBackup
+			last := d.lastDaily()
 			if _, err := d.newRepository().List(d.Context(), api.BackupListRequest{ID: last.ID}); err != nil || last.ID == "" || last.Error != "" {
 				d.Fatalf("%+v: %v", last, err)
 			}
 			d.swap()
+		}
+	})
+}
+
+func TestScheduleReportsAnUnusableDiskBeforeABackupIsDue(t *testing.T) {
+	withDrive(t, func(d drive) {
+		d.startDaily()
+		d.lastDaily()
+		d.swap()
+		d.must(repo.ChangePassword(d.Context(), d.storage, "secret", "other"))
+		if last := d.lastDaily(); !strings.Contains(last.Error.String(), "password") {
+			d.Errorf("%+v", last)
 		}
 	})
 }

@@ -25,7 +25,7 @@ const (
 // often while damage is known, so that the warning ends soon after a repair, and as soon as a disk is swapped.
 // Each service of a process calls it.
 func (r *Repository) watch(ctx context.Context) {
-	var place repo.Place
+	place := r.locate(ctx)
 	for wait.Sleep(ctx, damageInterval) {
 		before := place
 		place = r.locate(ctx)
@@ -35,6 +35,10 @@ func (r *Repository) watch(ctx context.Context) {
 			// The storage had no repository at the last try. If it is back, open wakes the schedules, which would
 			// otherwise retry only after minutes.
 			_, _ = r.open(ctx)
+		}
+		// The opening has woken nothing if the new disk cannot be used, or cannot be told from the last one.
+		if place != before && place != (repo.Place{}) {
+			r.replaced.Notify()
 		}
 	}
 }
