@@ -59,9 +59,9 @@ func (row Row) backupWarnings() []Warning {
 		first = cmp.Or(first, b.Diagnosis)
 		switch {
 		case b.Overdue && b.ID == "": // the text says "known", because an unreadable repository may hold good backups
-			failing = append(failing, prose.Sprintf("the backup of schedule %s is overdue (no good one is known): %s", b.Schedule, b.Error))
+			failing = append(failing, prose.Sprintf("the backup of schedule %s is failing or overdue (no good one is known): %s", b.Schedule, b.Error))
 		case b.Overdue:
-			failing = append(failing, prose.Sprintf("the backup of schedule %s is overdue (last good one: %s): %s",
+			failing = append(failing, prose.Sprintf("the backup of schedule %s is failing or overdue (last good one: %s): %s",
 				b.Schedule, BackupAgeText(b), b.Error))
 		case b.Error != "":
 			failing = append(failing, prose.Sprintf("schedule %s cannot %s", b.Schedule, b.Error))
