@@ -105,7 +105,11 @@ func (s *Source) checkHeader(cfg ConversionConfig) error {
 }
 
 func (s *Source) otherFileError(other string) error {
-	return fault.New(fault.Usage, "%s names %s, and so could copy any file of this host into the image: if you trust it, add --allow-other-files", s, other)
+	advice := "add --allow-other-files"
+	if s.path == stdinPath { // it has no folder in which relative names could be found
+		advice = "import it by its path, with --allow-other-files"
+	}
+	return fault.New(fault.Usage, "%s names %s, and so could copy any file of this host into the image: if you trust it, %s", s, other, advice)
 }
 
 // command builds a qemu-img command that reads chain[0], a disk file whose backing files are the rest of chain. words

@@ -124,6 +124,8 @@ func TestOtherFilesAreOpenedOnlyIfAllowed(t *testing.T) {
 		check(t, syscall.Mkfifo(c.other, 0o600))
 		_, err := prepare(t, open(t, "top", nil), c.format, false)
 		refused(t, err, fault.Usage, "names "+c.want)
+		_, err = prepare(t, open(t, "-", bytes.NewReader(load(t, "top"))), c.format, false)
+		refused(t, err, fault.Usage, "import it by its path")
 		check(t, os.Rename("saved", c.other))
 		check(t, os.Remove("top"))
 	}
