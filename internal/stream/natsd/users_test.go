@@ -209,10 +209,13 @@ func TestConnectionForOneDirectory(t *testing.T) {
 		t.Error("a further directory is not shared as it should be")
 	}
 	// Only a connection that subscribes to the removed directory is closed, not one that just follows a thousand others.
-	if _, err := one.nc.SubscribeSync(events.HeadSubject("d1")); err != nil || one.nc.Flush() != nil {
+	elected := func(path string, id events.DirectoryID) string {
+		return events.ElectedSubject(events.JournalStream(events.DirectoryName{Pool: "vms", Path: path}, id))
+	}
+	if _, err := one.nc.SubscribeSync(elected("/one", "d1")); err != nil || one.nc.Flush() != nil {
 		t.Fatal(err)
 	}
-	if _, err := all.nc.SubscribeSync(events.HeadSubject("d2")); err != nil || all.nc.Flush() != nil {
+	if _, err := all.nc.SubscribeSync(elected("/two", "d2")); err != nil || all.nc.Flush() != nil {
 		t.Fatal(err)
 	}
 	share(&events.DirectoryForgotten{Directory: "d1", Pool: "vms"})
