@@ -3,6 +3,7 @@ package integration_test
 import (
 	"context"
 	"errors"
+	"net"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -242,4 +243,44 @@ func callLong[Reply any](ctx context.Context, nc *nats.Conn, subject string, req
 func call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any, o rpc.Options) (reply Reply, err error) {
 	err = rpc.Call(ctx, nc, subject, request, &reply, o)
 	return reply, err
+}
+
+// lateDialer reaches no server until it is opened.
+type lateDialer struct{ open atomic.Bool }
+
+func (d *lateDialer) Dial(network, address string) (net.Conn, error) {
+	if !d.open.Load() {
+		return nil, errors.New("the server is not up yet")
+	}
+	return net.Dial(network, address)
+}
+
+// A driver of volumes may get its first request before its site has admitted it.
+func TestRequestWaitsForTheFirstConnect(t *testing.T) {
+	t.Parallel()
+	at := sitetest.Start(t, "east")
+	serve(t, at.Bus.Conn(), rpc.On("test.early", func(context.Context, api.Nothing) (string, error) { return "heard", nil }))
+	for _, exchange := range []rpc.Exchange{rpc.Plain, rpc.Query} {
+		var dialer lateDialer
+		nc, err := nats.Connect(at.Server.URL(), nats.SetCustomDialer(&dialer), nats.RetryOnFailedConnect(true),
+			nats.MaxReconnects(-1), nats.ReconnectWait(time.Millisecond))
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(nc.Close)
+		var answer string
+		call := func(ctx context.Context) error {
+			return rpc.Call(ctx, nc, "test.early", api.Nothing{}, &answer, rpc.Options{Exchange: exchange})
+		}
+
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		if err := call(ended); !errors.Is(err, context.Canceled) {
+			t.Errorf("exchange %d has not waited: %v", exchange, err)
+		}
+		dialer.open.Store(true)
+		if err := call(within(t)); err != nil || answer != "heard" {
+			t.Errorf("exchange %d: %q, %v", exchange, answer, err)
+		}
+	}
 }

@@ -106,15 +106,14 @@ func undelivered(err error) bool { return IsNoResponder(err) && !errors.Is(err, 
 // request exceeds one message, it sends the request again and asks for the answer in parts. If a [Taken] request fails
 // after a service was told to execute it, the error wraps [ErrTaken].
 func roundTrip(ctx context.Context, nc *nats.Conn, subject string, body []byte, o Options) ([]byte, error) {
+	if err := awaitFirstConnect(ctx, nc); err != nil {
+		return nil, err
+	}
 	opts := o.Exchange.options()
 	if len(opts) == 0 {
 		// The answer is one message, so the connection's shared inbox suffices. That saves a subscription. [Caller] also
 		// identifies the connection by that inbox's prefix.
-		request := &nats.Msg{Subject: subject, Header: o.Header, Data: body}
-		if nc.HeadersSupported() { // before its first connect, the client library keeps only a request without headers
-			request.Header = withLevel(o.Header)
-		}
-		msg, err := nc.RequestMsgWithContext(ctx, request)
+		msg, err := nc.RequestMsgWithContext(ctx, &nats.Msg{Subject: subject, Header: withLevel(o.Header), Data: body})
 		if err != nil {
 			return nil, err
 		}
@@ -134,6 +133,25 @@ func roundTrip(ctx context.Context, nc *nats.Conn, subject string, body []byte, 
 		err = fmt.Errorf("%w: %w", ErrTaken, err)
 	}
 	return answer, err
+}
+
+// awaitFirstConnect waits until a connection has reached a server once, or is closed. Before that, the client library
+// refuses a message with headers, instead of keeping it as it does during a reconnect.
+func awaitFirstConnect(ctx context.Context, nc *nats.Conn) error {
+	if nc.HeadersSupported() {
+		return nil
+	}
+	changed := nc.StatusChanged(nats.CONNECTED, nats.CLOSED)
+	defer nc.RemoveStatusListener(changed)
+	if nc.IsConnected() || nc.IsClosed() { // just before the listener was added
+		return nil
+	}
+	select {
+	case <-changed:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 // collect receives the frames that answer the request x, and returns the answer with its parts joined. It passes
@@ -171,6 +189,9 @@ func CallEach[Reply any](ctx context.Context, nc *nats.Conn, subject string, req
 	body, err := encodeRequest(request)
 	if err != nil {
 		return nil, err
+	}
+	if err := awaitFirstConnect(ctx, nc); err != nil {
+		return nil, noAnswerError(ctx, nc, subject, body, err)
 	}
 	x, err := openExchange(nc, subject, body, nil, nil)
 	if err != nil {
