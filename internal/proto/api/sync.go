@@ -72,16 +72,17 @@ type FeedPace struct {
 // HistoryRead asks a host for the tags and the end of its history.
 var HistoryRead = OfHost[HistoryRequest, History]("history", rpc.Plain, Repeatable)
 
-// HistoryRequest is sent by another site.
+// HistoryRequest is sent by another site. A primary repeats it for each directory that lags, outside the peer's cap, so
+// it omits what is zero.
 type HistoryRequest struct {
 	Site string `json:"site"` // UUID of the calling site, a peer of the pool
 	// Known is the caller's newest claim. If this history contains it, earlier tags are omitted.
 	Known events.Mark `json:"known"`
 	// Below omits the tags from that one on, unless it is zero. A long list is fetched from its end.
-	Below events.Tag `json:"below"`
+	Below events.Tag `json:"below,omitzero"`
 	// Changed requests the number of objects that have changed after Since.
-	Changed bool            `json:"changed"`
-	Since   events.Position `json:"since"`
+	Changed bool            `json:"changed,omitzero"`
+	Since   events.Position `json:"since,omitzero"`
 }
 
 // AfterAll is the [HistoryRequest].Since that asks only for the users. It saves the host a scan of all its objects.
