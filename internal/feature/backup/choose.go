@@ -35,7 +35,7 @@ func (r *Repository) choose(ctx context.Context, request api.BackupChooseRequest
 		return out, err
 	}
 
-	s := selection{BackupChooseRequest: request, damage: r.causes()}
+	s := selection{BackupChooseRequest: request, damage: r.Damage()}
 	chooser := choice.Query{Until: s.Until, From: s.From}.Chooser(s.skips)
 	chooser.Covers = s.covers
 	if s.all, err = opened.WithMoments(ctx, all, chooser); err != nil {
@@ -63,7 +63,7 @@ func (r *Repository) choose(ctx context.Context, request api.BackupChooseRequest
 type selection struct {
 	api.BackupChooseRequest
 	all    []repo.Listed
-	damage map[string]string // by ID
+	damage []repo.Finding
 
 	chosen   []repo.Backup
 	leftOut  []api.LeftOut
@@ -85,8 +85,8 @@ func (s *selection) covers(directory string) bool {
 // can still be restored.
 func (s *selection) damageOf(b repo.Backup) string {
 	id := cmp.Or(b.Continuous.Base, b.ID) // the damage of a moment is recorded for its base
-	if cause := s.damage[id]; repo.LostSegment(cause) == "" {
-		return cause
+	if f, _ := lists.Find(s.damage, func(f repo.Finding) bool { return f.ID == id }); f.Segment == "" {
+		return f.Cause
 	}
 	return ""
 }

@@ -274,11 +274,12 @@ func (r repoClient) prepareRestore(ctx context.Context, request api.BackupRestor
 
 	// Find the backup.
 	found, err := api.RepoList.At(r.name).Call(ctx, r.repo(), api.BackupListRequest{ID: request.ID})
-	if fault.CodeOf(err) == fault.Corrupt && repo.LostSegment(err.Error()) != "" {
-		if !request.Salvage {
+	if fault.CodeOf(err) == fault.Corrupt {
+		salvaged, salvageErr := api.RepoList.At(r.name).Call(ctx, r.repo(), api.BackupListRequest{ID: request.ID, Salvage: true})
+		if request.Salvage {
+			found, err = salvaged, salvageErr
+		} else if salvageErr == nil {
 			err = fmt.Errorf("%w; add --salvage to restore all that is readable", err)
-		} else {
-			found, err = api.RepoList.At(r.name).Call(ctx, r.repo(), api.BackupListRequest{ID: request.ID, Salvage: true})
 		}
 	}
 	if fault.CodeOf(err) == fault.Corrupt {

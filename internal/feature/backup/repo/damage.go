@@ -72,7 +72,7 @@ func (r *Repository) ReadFindings(ctx context.Context) error {
 		case err != nil || json.Unmarshal(text, &f) != nil || f.ID != id:
 			f = Finding{ID: id, Cause: "it was found damaged, and the record of that cannot be read"}
 		}
-		added[name] = tableEntry{Finding: f}
+		added[name] = tableEntry{Finding: f.upgraded()}
 	}
 
 	// Forget the findings whose backup is gone, and those that were stored and have been deleted since.
@@ -206,6 +206,7 @@ func (in *inspection) record(ctx context.Context) {
 // condemn records that a backup cannot be restored whole.
 func (in *inspection) condemn(ctx context.Context, b Backup, loss error) {
 	in.record(ctx)
-	in.table.setResult(b.ID, in.earlier, Finding{ID: b.ID, Directory: b.Directory, Site: b.Site, Cause: loss.Error()})
+	found := Finding{ID: b.ID, Directory: b.Directory, Site: b.Site, Cause: loss.Error(), Segment: lostSegment(loss)}
+	in.table.setResult(b.ID, in.earlier, found)
 	in.record(ctx)
 }

@@ -165,3 +165,13 @@ func TestSalvageAccountsForEveryRange(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestFindingOfAnEarlierReleaseNamesItsSegment(t *testing.T) {
+	const id, pack = "20270104T000000Z-0123456789abcdef", "blocks/0123456789abcdef-0123456789ab-1-0123456789abcdef"
+	saved := `{"findings":{"` + findingName(id) + `":{"id":"` + id + `","cause":"` + pack + ` is missing"}}}`
+	table := NewDamageTable()
+	err := table.Persist([]byte(saved), func([]byte) bool { return true })
+	if found := table.Findings(); err != nil || len(found) != 1 || found[0].Segment != pack {
+		t.Errorf("%+v, %v", found, err)
+	}
+}

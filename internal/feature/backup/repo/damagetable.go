@@ -2,8 +2,10 @@ package repo
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -18,6 +20,17 @@ type Finding struct {
 	Directory string `json:"directory,omitempty"`
 	Site      string `json:"site,omitempty"`
 	Cause     string `json:"cause"`
+	// Segment names the lost object if that is a segment's. The base and the moments before that segment can then still
+	// be restored.
+	Segment string `json:"segment,omitempty"`
+}
+
+var segmentInCause = regexp.MustCompile(`\b(?:segments|blocks)/[0-9a-f]{16}-[0-9a-f-]+`)
+
+// upgraded completes a stored finding. Releases up to 0.6.0 have named its segment only in the cause.
+func (f Finding) upgraded() Finding {
+	f.Segment = cmp.Or(f.Segment, segmentInCause.FindString(f.Cause))
+	return f
 }
 
 // DamageTable is what a process knows of the damage in a repository: a copy of the findings that are stored there, and the
@@ -93,6 +106,10 @@ func (t *DamageTable) Persist(saved []byte, save func([]byte) bool) (err error) 
 	t.change(func(s *tableState) {
 		if len(saved) > 0 {
 			err = json.Unmarshal(saved, s)
+		}
+		for name, e := range s.Findings {
+			e.Finding = e.upgraded()
+			s.Findings[name] = e
 		}
 
 		// Drop what is malformed in the saved state.

@@ -45,7 +45,7 @@
 // A continuous backup is a base, which is a committed backup, and a [Tree] of segments. Each has the blocks that have changed
 // since its parent, and so describes a moment. [Repository.Get] returns that as a backup whose images have an [Overlay].
 // Segments share no object, and last exactly as long as their base, so they need no announcement. Their damage is a
-// finding about the base: see [LostSegment].
+// finding about the base: see [Finding].
 //
 // # When another repository takes its place
 //

@@ -159,9 +159,9 @@ func (r *Repository) get(ctx context.Context, name string, buffer []byte) ([]byt
 	sealed, err := r.storage.Get(ctx, name, limit+objectOverhead)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return buffer, fault.New(fault.Corrupt, "%s is %w", name, errMissing)
+		return buffer, lostObject(name, "%s is %w", name, errMissing)
 	case errors.Is(err, ErrArchived):
-		return buffer, fault.New(fault.Corrupt, "%s is %w", name, ErrArchived)
+		return buffer, lostObject(name, "%s is %w", name, ErrArchived)
 	case errors.Is(err, syscall.EIO): // file systems with checksums report all damage so
 		return buffer, damaged(name, syscall.EIO.Error())
 	case err != nil:
@@ -175,7 +175,7 @@ func (r *Repository) get(ctx context.Context, name string, buffer []byte) ([]byt
 		return packed, err
 	})
 	if _, foreign := errors.AsType[*age.NoIdentityMatchError](err); foreign {
-		return buffer, fault.New(fault.Corrupt, "%s is %w: %w", name, errDamaged, errOtherKey)
+		return buffer, lostObject(name, "%s is %w: %w", name, errDamaged, errOtherKey)
 	} else if err != nil {
 		return buffer, damaged(name, err.Error())
 	}
@@ -188,8 +188,20 @@ var (
 	errOtherKey = errors.New("the repository's key does not fit it")
 )
 
+// lostError says that an object is lost.
+type lostError struct {
+	error
+	object string
+}
+
+func (e *lostError) Unwrap() error { return e.error }
+
+func lostObject(name, format string, args ...any) error {
+	return &lostError{fault.New(fault.Corrupt, format, args...), name}
+}
+
 func damaged(name, why string) error {
-	return fault.New(fault.Corrupt, "%s is %w: %.120s", name, errDamaged, why)
+	return lostObject(name, "%s is %w: %.120s", name, errDamaged, why)
 }
 
 // IsLost reports whether an error means that an object is missing, damaged or archived, rather than out of reach.

@@ -3,6 +3,7 @@ package repo
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"iter"
 	"regexp"
@@ -36,8 +37,7 @@ const shortDigits = 16
 var (
 	segmentPattern = regexp.MustCompile(`^segments/([0-9a-f]{16})-([0-9]{10})-([0-9a-f]{16})-([0-9a-f]{16})-` +
 		`([0-9a-f]{16})-([0-9a-f]{12})-([0-9]{1,9})-([0-9a-f]{16})$`)
-	packPattern    = regexp.MustCompile(`^blocks/([0-9a-f]{16})-([0-9a-f]{12})-[0-9]+-[0-9a-f]{16}$`)
-	mentionPattern = regexp.MustCompile(`\b(?:segments|blocks)/[0-9a-f]{16}-[0-9a-f-]+`)
+	packPattern = regexp.MustCompile(`^blocks/([0-9a-f]{16})-([0-9a-f]{12})-[0-9]+-[0-9a-f]{16}$`)
 )
 
 // segment is the name of an index. It has all that is needed to find moments, branches and gaps from a listing.
@@ -110,9 +110,14 @@ func baseRunOf(name string) string {
 	return s.run
 }
 
-// LostSegment returns the name of the segment's object (an index or a pack) that the cause of a [Finding] mentions, or
-// "". If there is such a name, the base and the moments before that segment can still be restored.
-func LostSegment(cause string) string { return mentionPattern.FindString(cause) }
+// lostSegment returns the name of the segment's object (an index or a pack) that an error calls lost, or "".
+func lostSegment(err error) string {
+	e, ok := errors.AsType[*lostError](err)
+	if ok && (strings.HasPrefix(e.object, segmentsFolder) || strings.HasPrefix(e.object, blocksFolder)) {
+		return e.object
+	}
+	return ""
+}
 
 // index is the content of a segment's object.
 type index struct {

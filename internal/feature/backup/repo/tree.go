@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 )
 
@@ -59,8 +58,8 @@ func (r *Repository) ListTree(ctx context.Context, base Backup) (*Tree, error) {
 		return nil, err
 	}
 	for _, f := range r.table.Findings() {
-		if name := LostSegment(f.Cause); f.ID == base.ID && name != "" {
-			t.lose(fault.New(fault.Corrupt, "%s was found missing or %w", name, errDamaged))
+		if f.ID == base.ID && f.Segment != "" {
+			t.lose(lostObject(f.Segment, "%s was found missing or %w", f.Segment, errDamaged))
 		}
 	}
 	return t, nil
@@ -102,7 +101,7 @@ func (r *Repository) listTreeOnce(ctx context.Context, base Backup) (*Tree, erro
 		if _, ok := t.parentOf(s); !ok {
 			t.lost[s.hash] = missingParent(s)
 		} else if packs[s.token] < s.packs {
-			t.lost[s.hash] = fault.New(fault.Corrupt, "data of %s are %w", name, errMissing)
+			t.lost[s.hash] = lostObject(name, "data of %s are %w", name, errMissing)
 		}
 		t.segments = append(t.segments, s)
 		t.byHash[s.hash] = s
@@ -111,7 +110,7 @@ func (r *Repository) listTreeOnce(ctx context.Context, base Backup) (*Tree, erro
 }
 
 func missingParent(s segment) error {
-	return fault.New(fault.Corrupt, "the segment before %s is %w", s.name(), errMissing)
+	return lostObject(s.name(), "the segment before %s is %w", s.name(), errMissing)
 }
 
 // parentOf returns the parent of a segment, and whether the tree has it.
@@ -120,14 +119,14 @@ func (t *Tree) parentOf(s segment) (segment, bool) {
 	return parent, ok && parent.number+1 == s.number
 }
 
-// mentionedIn returns the segment to which the object named in an error's text belongs. It reports false if the text
-// names no object of a segment of this tree.
-func (t *Tree) mentionedIn(text string) (segment, bool) {
-	if name := LostSegment(text); name != "" {
-		for _, s := range t.segments[1:] { // the first entry stands for the base
-			if name == s.name() || strings.HasPrefix(name, s.packPrefix()) {
-				return s, true
-			}
+// segmentWith returns the segment of this tree to which an object belongs, if there is one.
+func (t *Tree) segmentWith(object string) (segment, bool) {
+	if object == "" {
+		return segment{}, false
+	}
+	for _, s := range t.segments[1:] { // the first entry stands for the base
+		if object == s.name() || strings.HasPrefix(object, s.packPrefix()) {
+			return s, true
 		}
 	}
 	return segment{}, false
@@ -139,7 +138,7 @@ func (t *Tree) lose(err error) bool {
 	if !IsLost(err) {
 		return false
 	}
-	s, ok := t.mentionedIn(err.Error())
+	s, ok := t.segmentWith(lostSegment(err))
 	if !ok || t.lost[s.hash] != nil {
 		return false
 	}

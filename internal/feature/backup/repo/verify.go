@@ -300,7 +300,7 @@ func (v *verification) checkSegments(ctx context.Context, base Backup) error {
 	if v.meter == nil {
 		unread = nil
 		for _, e := range v.earlier.Findings {
-			if s, ok := t.mentionedIn(e.Cause); ok {
+			if s, ok := t.segmentWith(e.Segment); ok {
 				unread = append(unread, s)
 			}
 		}
