@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"time"
 
@@ -199,7 +198,7 @@ func unhostedError(ctx context.Context, d api.Directory, request api.Declaration
 		return rpc.NoResponder(fault.New(fault.Timeout,
 			"no node hosts directory %s: is the journal or replayer service of a node running?", d.Name))
 	case err != nil && (errors.Is(ctx.Err(), context.DeadlineExceeded) || errors.Is(err, context.DeadlineExceeded)):
-		return fmt.Errorf("directory %s: %w", d.Name, unansweredError(request, err))
+		return prose.About(d.Name, unansweredError(request, err))
 	}
 	return err
 }

@@ -45,7 +45,7 @@ func (c *Client) AwaitRole(ctx context.Context, name events.DirectoryName, initi
 			}
 		}
 		if d.Error != "" && d.Error != initial.Error {
-			return d, fault.New(fault.NotReady, "directory %s: %s", name, d.Error)
+			return d, fault.New(fault.NotReady, "%s%s", prose.Subject(d.Name), d.ShortError())
 		}
 		if !wait.Sleep(ctx, rolePollInterval) {
 			return d, fault.New(fault.Timeout, "directory %s is not %s yet (%s); `%s` shows how it goes on",

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/gateway"
 	"tidemark/internal/guest/record"
@@ -77,7 +78,7 @@ func (d directory) read(ctx context.Context) (record.Record, error) {
 	}
 	r, err := record.Read(ctx, d)
 	if err != nil {
-		return r, fmt.Errorf("%s: %w", d.name, err)
+		return r, prose.About(d.name.String(), err)
 	}
 	return r, nil
 }

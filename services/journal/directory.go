@@ -14,6 +14,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/lease"
 	"tidemark/internal/host"
@@ -344,7 +345,7 @@ func (d *directory) wrap(err error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("directory %s: %w", d.dir.Name, err)
+	return prose.About(d.dir.Name.String(), err)
 }
 
 // announceClosing publishes the event that the directory is about to close, once for each opening. The returned channel

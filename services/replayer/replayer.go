@@ -13,6 +13,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
@@ -208,7 +209,7 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 		return f.Status.Marks().Applied, f.ReportCondition(ctx)
 	case <-f.Dir.Ended():
 		s.followers.Stop(f)
-		return events.Mark{}, fmt.Errorf("directory %s: %w", f.Dir.Name, f.Status.Err())
+		return events.Mark{}, prose.About(f.Dir.Name.String(), f.Status.Err())
 	case <-ctx.Done():
 		return events.Mark{}, ctx.Err()
 	}
@@ -272,7 +273,7 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 		}
 		f.Selector.Depart(ctx, r.Remove)
 		if f.CloseErr() != nil && r.KeepAll {
-			return mark, true, fmt.Errorf("directory %s: %w", f.Dir.Name, f.CloseErr())
+			return mark, true, prose.About(f.Dir.Name.String(), f.CloseErr())
 		}
 	}
 	if !r.Remove {

@@ -12,10 +12,10 @@ import (
 // MarshalText renders the text. So it is a string in all JSON, except that of [Marshal].
 func (t Text) MarshalText() ([]byte, error) { return []byte(t.String()), nil }
 
-// Marshal is [json.Marshal] for another process of Tidemark. A text that quotes a command, or seems to, is a list of its parts.
+// Marshal is [json.Marshal] for another process of Tidemark. A text that has values, or seems to, is a list of its parts.
 func Marshal(value any) ([]byte, error) {
 	return jsonv2.Marshal(value, EncodeTexts(func(t Text) any {
-		if !t.MayQuote() {
+		if !t.MayHaveValues() {
 			return t.String()
 		}
 		return slices.Collect(t.parts())

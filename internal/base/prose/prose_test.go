@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -79,6 +80,28 @@ func TestJSON(t *testing.T) {
 	}
 }
 
+func TestSubjectIsAValue(t *testing.T) {
+	err := About("vms/a: b", Errorf("%w: see %s", io.EOF, atWest))
+	if got, want := err.Error(), "directory vms/a: b: EOF: see tidemark --nats-url tls://west df"; got != want || !errors.Is(err, io.EOF) {
+		t.Errorf("%q, want %q", got, want)
+	}
+	const lookalike = "directory vms/a: b: EOF"
+	sent, got := []Text{Of(err), lookalike}, []Text(nil)
+	encoded, err := Marshal(sent)
+	if err := errors.Join(err, json.Unmarshal(encoded, &got)); err != nil || !slices.Equal(got, sent) {
+		t.Fatalf("%s becomes %#v: %v", encoded, got, err)
+	}
+	if rest := got[0].Without("vms/a: b"); rest != "EOF: see "+atWest {
+		t.Errorf("without its subject: %q", rest)
+	}
+	if got[0].Without("vms/a") != sent[0] || got[1].Without("vms/a") != lookalike {
+		t.Error("words are dropped that are not the subject")
+	}
+	if rest := Read("directory vms/my db: EOF: twice").Without("vms/my db"); rest != "EOF: twice" {
+		t.Errorf("from 0.6.0: %q", rest)
+	}
+}
+
 func TestRead(t *testing.T) {
 	for _, text := range []string{ // ^ stands for the flags of each command
 		"wait",
@@ -100,6 +123,7 @@ func TestRead(t *testing.T) {
 
 func FuzzReadKeepsTheText(f *testing.F) {
 	f.Add("see `tidemark --only-at 'a b' scrub 'x'\\''y'`, or tidemark df. \x00")
+	f.Add("directory vms/a\x00\"b: see tidemark df")
 	f.Fuzz(func(t *testing.T, rendered string) {
 		if got := Read(rendered).String(); got != rendered {
 			t.Errorf("%q becomes %q", rendered, got)

@@ -14,13 +14,22 @@ var (
 	nextWord     = regexp.MustCompile("^ (" + shellWord + ")")
 	// insideName matches a text that ends in the middle of the name of a directory or image, which may contain spaces.
 	insideName = regexp.MustCompile(`/\S*[^\s:,;.] $`)
+	// renderedSubject matches a text that begins with a subject.
+	renderedSubject = regexp.MustCompile("^" + subjectStart + `([^\s/]+/.+?)` + subjectEnd)
 	// shellQuotes matches the two forms of quoting that [quoted] uses.
 	shellQuotes = regexp.MustCompile(`'([^']*)'|\\(')`)
 )
 
-// Read finds the commands in a text that is only rendered: one that 0.6.0 has sent, or one in a stored form that 0.6.0 must
+// Read finds the subject and the commands in a text that is only rendered: one that 0.6.0 has sent, or one in a stored form that 0.6.0 must
 // be able to read. The result renders as the same string. A command may take in the words that follow it in its sentence.
 func Read(rendered string) Text {
+	if m := renderedSubject.FindStringSubmatch(rendered); m != nil && !strings.Contains(m[1], program+" ") {
+		return Subject(m[1]) + readCommands(rendered[len(m[0]):])
+	}
+	return readCommands(rendered)
+}
+
+func readCommands(rendered string) Text {
 	var t []Text
 	for rest := rendered; ; {
 		var m []int

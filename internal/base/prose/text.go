@@ -1,4 +1,4 @@
-// Package prose has the text of errors, conditions and notes, in which the quoted commands are still values.
+// Package prose has the text of errors, conditions and notes, in which the subject and the quoted commands are still values.
 //
 // A service knows neither the reader's keys nor the reader's contexts. So a [Text] keeps each [Command] apart from the words
 // around it, through wrapped errors and across requests. The program that shows it completes the commands with
@@ -8,6 +8,7 @@ package prose
 import (
 	"iter"
 	"slices"
+	"strconv"
 	"strings"
 
 	"tidemark/internal/base/lists"
@@ -15,7 +16,7 @@ import (
 
 // Text is words and commands. It is a string so that texts can be compared and joined with +, and a constant is one.
 // Convert other strings with [Plain], and render with [Text.String]: a conversion would show the encoding, in which each
-// command stands between two marks, and two marks alone stand for the mark itself.
+// command or subject stands between two marks, and two marks alone stand for the mark itself.
 type Text string
 
 // String is the constraint of a parameter that takes plain words, or a text.
@@ -38,17 +39,42 @@ func Join(texts []Text, separator Text) Text {
 	return Text(all.String())
 }
 
-// part is either words or a command.
+// part is words, a command or a subject.
 type part struct {
 	Words   string   `json:"words,omitempty"`
 	Command *Command `json:"command,omitempty"`
+	Subject string   `json:"subject,omitempty"`
 }
 
 func (p part) text() Text {
-	if p.Command != nil {
+	switch {
+	case p.Command != nil:
 		return p.Command.Text()
+	case p.Subject != "":
+		return Subject(p.Subject)
 	}
 	return Plain(p.Words)
+}
+
+func (p part) String() string {
+	switch {
+	case p.Command != nil:
+		return p.Command.String()
+	case p.Subject != "":
+		return subjectStart + p.Subject + subjectEnd
+	}
+	return p.Words
+}
+
+// decodePart reverses [part.text] for what stands between two marks.
+func decodePart(encoded string) part {
+	if c := decodeCommand(encoded); c != nil {
+		return part{Command: c}
+	}
+	if subject, err := strconv.Unquote(encoded); err == nil {
+		return part{Subject: subject}
+	}
+	return part{Words: mark + encoded}
 }
 
 func (t Text) parts() iter.Seq[part] {
@@ -57,9 +83,7 @@ func (t Text) parts() iter.Seq[part] {
 			var p part
 			if encoded, marked := strings.CutPrefix(rest, mark); marked {
 				encoded, rest, _ = strings.Cut(encoded, mark)
-				if p.Command = decodeCommand(encoded); p.Command == nil {
-					p.Words = mark + encoded
-				}
+				p = decodePart(encoded)
 			} else {
 				p.Words, _, _ = strings.Cut(rest, mark)
 				rest = rest[len(p.Words):]
@@ -80,7 +104,7 @@ func (t Text) Lines() (all [][]Command) {
 	for p := range t.parts() {
 		switch {
 		case p.Command == nil:
-			between += p.Words
+			between += p.String()
 			continue
 		case between != And || all == nil:
 			all = append(all, nil)
@@ -94,8 +118,12 @@ func (t Text) Lines() (all [][]Command) {
 // Commands returns the commands that the text quotes.
 func (t Text) Commands() []Command { return slices.Concat(t.Lines()...) }
 
-// MayQuote reports whether [Read] might find a command in the rendered text. If not, that string stands for the text.
-func (t Text) MayQuote() bool { return strings.Contains(t.String(), program+" ") }
+// MayHaveValues reports whether the text has a command or a subject, or [Read] might find one in the rendered text. If not,
+// that string stands for the text.
+func (t Text) MayHaveValues() bool {
+	rendered := t.String()
+	return Plain(rendered) != t || strings.Contains(rendered, program+" ") || renderedSubject.MatchString(rendered)
+}
 
 // Replace returns the text with what f returns in place of each command.
 func (t Text) Replace(f func(Command) Text) Text {
@@ -104,22 +132,18 @@ func (t Text) Replace(f func(Command) Text) Text {
 		if p.Command != nil {
 			all = append(all, f(*p.Command))
 		} else {
-			all = append(all, Plain(p.Words))
+			all = append(all, p.text())
 		}
 	}
 	return Join(all, "")
 }
 
-// TrimPrefix returns the text without some words at its start, if it has them.
-func (t Text) TrimPrefix(words string) Text {
-	return Text(strings.TrimPrefix(string(t), string(Plain(words))))
-}
-
-// Rename returns the text with other names in its words and in its commands' arguments.
+// Rename returns the text with other names in its words, its subject and its commands' arguments.
 func (t Text) Rename(names *strings.Replacer) Text {
 	var all []Text
 	for p := range t.parts() {
 		p.Words = names.Replace(p.Words)
+		p.Subject = names.Replace(p.Subject)
 		if p.Command != nil {
 			p.Command.Words = lists.Map(p.Command.Words, names.Replace)
 		}
@@ -135,10 +159,7 @@ func (t Text) String() string {
 	}
 	var out strings.Builder
 	for p := range t.parts() {
-		out.WriteString(p.Words)
-		if p.Command != nil {
-			out.WriteString(p.Command.String())
-		}
+		out.WriteString(p.String())
 	}
 	return out.String()
 }

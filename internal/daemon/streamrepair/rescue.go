@@ -94,7 +94,7 @@ func (r *Rescue) prepare(ctx context.Context, b *bus.Bus, data string) error {
 	for _, d := range existing(s.directories()) {
 		local, err := inspect(ctx, b, d, site.Node{Data: data}.ReplicaDir(d.id))
 		if err != nil {
-			return fmt.Errorf("directory %s: %w", d.name, err)
+			return prose.About(d.name.String(), err)
 		}
 		rescued := c.decide(d, s.evidenceFor(d.id), local)
 		if rescued.moveCopyAway {

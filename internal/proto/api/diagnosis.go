@@ -24,4 +24,4 @@ func (b *LastBackup) SetError(err error) {
 }
 
 // ShortError returns Error for a sentence that has named the directory already.
-func (d Directory) ShortError() prose.Text { return d.Error.TrimPrefix("directory " + d.Name + ": ") }
+func (d Directory) ShortError() prose.Text { return d.Error.Without(d.Name) }

@@ -85,7 +85,7 @@ func Encode(err error) string {
 		return ""
 	}
 	stored := storedDiagnosis{Diagnosis: *Diagnose(err)}
-	if message := prose.Of(err); message.MayQuote() && len(message) <= storedMessageBytesMax {
+	if message := prose.Of(err); message.MayHaveValues() && len(message) <= storedMessageBytesMax {
 		stored.Message, _ = prose.Marshal(message) // it has only strings
 	}
 	encoded, _ := json.Marshal(stored) // likewise

@@ -215,7 +215,7 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 		}
 		if s.Split != nil {
 			m.State = SplitBrain
-			m.Error = prose.Plain(splitError(s.Split))
+			m.Error = prose.Plain("split brain " + splitText(s.Split))
 		}
 	}
 

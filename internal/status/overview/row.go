@@ -222,7 +222,11 @@ func (row Row) stateWarning() (Warning, bool) {
 	case row.Outage != nil: // SharedWarnings reports it once for all directories
 	case string(row.State) == string(events.OutcomeNoQuorum) && row.lacksMasters(): // clusterWarnings reports it
 	case row.State == SplitBrain:
-		return row.warning(condition.SplitBrain, row.splitHint(), "split_brain: %s", row.Error.TrimPrefix("split brain ")), true
+		what := row.Error
+		if row.Role == events.Master && row.Split != nil {
+			what = prose.Plain(splitText(row.Split))
+		}
+		return row.warning(condition.SplitBrain, row.splitHint(), "split_brain: %s", what), true
 	case row.FullDisk != "" && (row.Role == events.Slave || row.State == Errored):
 		return row.warning(condition.DiskFull, hints.Do(freeSpaceReplicaHint), "%s", row.FullDisk), true
 	case row.FullDisk != "":

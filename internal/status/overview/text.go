@@ -72,9 +72,9 @@ func DivergedAt(s *api.Split) string {
 	return at
 }
 
-// splitError describes a primary's split brain in one line.
-func splitError(s *api.Split) string {
-	return fmt.Sprintf("split brain with site %s, diverged %s: %s since then here, %d there",
+// splitText describes a primary's split brain, after the words that name it.
+func splitText(s *api.Split) string {
+	return fmt.Sprintf("with site %s, diverged %s: %s since then here, %d there",
 		s.Peer, DivergedAt(s), Entries(s.Ours.Entries), s.Theirs.Entries)
 }
 

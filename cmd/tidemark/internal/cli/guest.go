@@ -265,7 +265,7 @@ started, while a site that may have replaced it does not follow it.`,
 // Those disks are not in the guest's directory, so the guest would start without them at another host.
 func (c *cli) warnOfGuest(domain, directory string, failure prose.Text, unprotected []string) {
 	if failure != "" {
-		c.Warnf("%s: %s", directory, failure.TrimPrefix(directory+": "))
+		c.Warnf("%s: %s", directory, failure.Without(directory))
 	}
 	if len(unprotected) > 0 {
 		c.Warnf("%s would start elsewhere without %s: run `%s` at its host, with --skip if that is meant",

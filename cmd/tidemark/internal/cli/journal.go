@@ -460,7 +460,7 @@ replicas are not affected.`,
 			if err != nil {
 				return err
 			}
-			c.Infof("%s: %s", name, resetLossText(lost))
+			c.InfoAbout(name, "%s", resetLossText(lost))
 
 			host := c.withProgress(name, "keeping the journal of "+name.String())
 			reply, err := api.JournalReset.Call(ctx, host, api.JournalResetRequest{Discard: discard})
@@ -469,10 +469,10 @@ replicas are not affected.`,
 			}
 			switch {
 			case reply.Kept != "":
-				c.Infof("%s: the old journal is kept as %s (%s): `%s` deletes it",
-					name, reply.Kept, quantity.Size(reply.Bytes), hints.Command("journal", "discard", name.String(), reply.Kept))
+				c.InfoAbout(name, "the old journal is kept as %s (%s): `%s` deletes it",
+					reply.Kept, quantity.Size(reply.Bytes), hints.Command("journal", "discard", name.String(), reply.Kept))
 			case reply.NotKept != "":
-				c.Infof("%s: the old journal is not kept: %s", name, reply.NotKept)
+				c.InfoAbout(name, "the old journal is not kept: %s", reply.NotKept)
 			}
 			return c.ShowDone("reset", name.String())
 		}),
@@ -506,7 +506,7 @@ func (c *cli) resetLocal(ctx context.Context, name events.DirectoryName) error {
 			return err
 		}
 	}
-	c.Infof("%s: %s", name, outcome)
+	c.InfoAbout(name, "%s", outcome)
 	return c.ShowDone("reset", name.String())
 }
 

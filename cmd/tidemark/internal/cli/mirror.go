@@ -565,8 +565,8 @@ func verifiedError(directory string, v api.Verified) error {
 	if slices.ContainsFunc(v.Mismatches, damagedAtSource) {
 		rest = ". The source is damaged, so do not resync from it"
 	}
-	return fault.New(fault.Corrupt, "directory %s: %d of %d differences to the source are left; `%s` repairs what it can%s",
-		directory, left, v.MismatchesTotal, hints.Command("mirror", "verify", "--repair", directory), rest)
+	return fault.New(fault.Corrupt, "%s%d of %d differences to the source are left; `%s` repairs what it can%s",
+		prose.Subject(directory), left, v.MismatchesTotal, hints.Command("mirror", "verify", "--repair", directory), rest)
 }
 
 func damagedText(side api.DamagedSide) string {

@@ -72,7 +72,7 @@ func (c *cli) removeReplica(ctx context.Context, s *admin.Client, r api.Removal)
 		return c.ShowRemoved(name.String())
 	}
 	message := "its primary cannot be reached, so its copy is kept: " + hints.Kept(name)
-	c.Infof("%s: %s", name, message)
+	c.InfoAbout(name, "%s", message)
 	return c.Show(map[string]any{"removed": name.String(), "kept": name.String(), "message": message}, func(t *term.Table) {
 		t.Row("removed " + name.String())
 	})

@@ -85,11 +85,11 @@ directory, which holds the images named POOL/IMAGE. POOL/TREE/... is a tree.
 				notes = c.revivalNotes(ctx, s, name)
 			}
 			if lost != nil && !lost.Doubtful {
-				c.Infof("%s: %s", name, lost)
+				c.InfoAbout(name, "%s", lost)
 			}
 			d, err := s.Promote(ctx, name, force)
 			if lost != nil && lost.Doubtful && err == nil {
-				c.Infof("%s: %s", name, lost)
+				c.InfoAbout(name, "%s", lost)
 			}
 			if err != nil {
 				notes = nil

@@ -167,7 +167,7 @@ func (a *alikeMessages) add(directory string, texts ...prose.Text) {
 func (a *alikeMessages) lines(prefix string) []prose.Text {
 	return lists.Map(a.groups, func(g *alikeGroup) prose.Text {
 		names := g.directories[0]
-		text := g.text.TrimPrefix("directory " + names + ": ").TrimPrefix(names + ": ")
+		text := g.text.Without(names)
 		if len(g.directories) > 1 {
 			names += " (likewise " + overview.Some(g.directories[1:], alikeNamesMax) + ")"
 		}

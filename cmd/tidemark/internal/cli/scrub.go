@@ -15,6 +15,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/prose"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
@@ -123,11 +124,11 @@ func awaitScrub(ctx context.Context, c *cli, s *admin.Client, d api.Directory, j
 	case err != nil:
 		return err
 	case result.DamagedBlocks > 0:
-		return fault.New(fault.Corrupt, "directory %s: no good copy is within reach for %d of its blocks; `%s` says what helps",
-			d.Name, result.DamagedBlocks, hints.Command("status"))
+		return fault.New(fault.Corrupt, "%sno good copy is within reach for %d of its blocks; `%s` says what helps",
+			prose.Subject(d.Name), result.DamagedBlocks, hints.Command("status"))
 	case result.DifferingBlocks > 0:
-		return fault.New(fault.Corrupt, "directory %s: its copies differ in %s, and no majority tells which is right; nothing was overwritten there; `%s` says what helps",
-			d.Name, quantity.Count(result.DifferingBlocks, "block", "blocks"), hints.Command("status"))
+		return fault.New(fault.Corrupt, "%sits copies differ in %s, and no majority tells which is right; nothing was overwritten there; `%s` says what helps",
+			prose.Subject(d.Name), quantity.Count(result.DifferingBlocks, "block", "blocks"), hints.Command("status"))
 	}
 	return nil
 }

@@ -109,6 +109,15 @@ func (c *Console) Infof(format string, args ...any) {
 	}
 }
 
+// InfoAbout is [Console.Infof] after the name of a directory. A record gets no name, because its reader adds that.
+func (c *Console) InfoAbout(directory fmt.Stringer, format string, args ...any) {
+	if c.Record != nil {
+		c.Infof(format, args...)
+		return
+	}
+	c.Infof("%s: %s", directory, prose.Sprintf(format, args...))
+}
+
 // Warn prints each warning on a line, even if the format is JSON, so that scripts do not miss warnings. If c.Record is
 // set, it stores the warnings there instead.
 func (c *Console) Warn[T prose.String](warnings ...T) {
