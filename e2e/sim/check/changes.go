@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/e2e/sim/model"
+	"tidemark/e2e/sim/world"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
@@ -153,6 +154,9 @@ func (c *Checker) demandChanged(cmd *command, ch change) {
 	content, err := readNearOwner(cmd.site, ch.name)
 	if err == nil {
 		c.demandMoment(ch.image, content, moment{{From: now.Add(1)}}, notDone, "after "+cmd.String()+", "+ch.name)
+		if cmd.is("clone") && cmd.has("--at") && content != model.Absent() {
+			c.demandClonedTogether(cmd.site, ch.image, content)
+		}
 	} else if c.undisturbed(cmd) && !slices.Contains(ch.contents, model.Absent()) {
 		c.fail(notDone, "after %s, %s cannot be read: %v", cmd, ch.name, err)
 	}
@@ -205,6 +209,9 @@ func (c *Checker) expectMoment(cmd *command) func() {
 			covered := scope == im.name || (cmd.is("snap create") && scope == im.directory.name && exists)
 			if content, err := readAt(cmd.site, export); err == nil {
 				c.demandMoment(im, content, moment{c.moments[name]}, wrongMoment, export)
+				if covered && scope != im.name {
+					c.demandOneMoment(im, content, cmd.site.RunningNodes(), world.NBD, "@"+snapshot)
+				}
 			} else if covered && c.undisturbed(cmd) {
 				c.fail(notDone, "after %s, %s cannot be read: %v", cmd, export, err)
 			}

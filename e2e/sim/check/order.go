@@ -2,6 +2,7 @@ package check
 
 import (
 	"errors"
+	"path"
 
 	"tidemark/e2e/sim/model"
 	"tidemark/e2e/sim/world"
@@ -35,6 +36,17 @@ func (c *Checker) demandOneMoment(im *image, content model.Content, hosts []*wor
 	}
 	if other, err := readPartner(im, hosts[0], address, suffix); err == nil {
 		c.demandNotOlder(im, content, im.partner, other, im.directory.name+suffix)
+	}
+}
+
+// demandClonedTogether checks that a new clone of a directory has both disks of a guest as they were at one time.
+func (c *Checker) demandClonedTogether(s *world.Site, clone *image, content model.Content) {
+	im := clone.origin
+	if im == nil || im.partner == nil || im.partner.directory != im.directory || im.directory.contestedSince(im.FirstOffered(content)) {
+		return
+	}
+	if other, err := readNearOwner(s, path.Join(clone.directory.name, path.Base(im.partner.name))); err == nil {
+		c.demandNotOlder(im, content, im.partner, other, "the clone "+clone.directory.name)
 	}
 }
 
