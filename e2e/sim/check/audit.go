@@ -99,10 +99,7 @@ func (c *Checker) auditCopies(s *world.Site, im *image) {
 	for _, snapshot := range snapshots {
 		content, err := readAt(s, snapshot.Name)
 		if !errors.As(err, new(*nbdclient.RefusedError)) && c.available(err, unknownState, snapshot.Name) { // it may have expired
-			of := im
-			if im.origin != nil && im.origin.Had(content, model.Span{}) {
-				of = im.origin
-			}
+			of := im.takenFrom(content, c.around(snapshot.Created.Time()))
 			c.demandMoment(of, content, c.momentOf(of, snapshot.Snapshot), wrongMoment, snapshot.Name+" at "+s.Name)
 			c.demandMoment(of, content, c.around(snapshot.Created.Time()), wrongMoment, "by its listed time, "+snapshot.Name+" at "+s.Name)
 			if snapshot.Group && of == im {

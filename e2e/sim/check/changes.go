@@ -29,6 +29,12 @@ func (c *Checker) changesOf(cmd *command) (changes []change) {
 	switch {
 	case cmd.is("image create"):
 		add(second, model.Content{})
+	case cmd.is("image import"):
+		add(cmd.word(3), c.exports[second]...)
+	case cmd.is("image rename"):
+		from, to := c.renamed(cmd)
+		add(to.name, existing(from.during(moment{{From: cmd.began}}))...)
+		add(from.name, model.Absent())
 	case cmd.is("image remove", "dir remove") && !cmd.has("--conflicts"):
 		for _, im := range c.imagesIn(second) {
 			add(im.name, model.Absent())
@@ -77,7 +83,11 @@ func (c *Checker) changesOf(cmd *command) (changes []change) {
 }
 
 func (c *Checker) contentsAt(im *image, name string) []model.Content {
-	return im.during(c.momentOf(im, name))
+	contents := im.during(c.momentOf(im, name))
+	for _, former := range im.formerNames {
+		contents = append(contents, former.during(c.momentOf(former, name))...)
+	}
+	return contents
 }
 
 // expectChanges updates the model. A command that fails may still have had its effect.

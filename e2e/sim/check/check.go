@@ -68,10 +68,11 @@ type Checker struct {
 
 	images      []*image
 	directories map[string]*directory
-	stamp       model.Stamp           // of the newest write
-	moments     map[string]model.Span // of snapshots and marks, as IMAGE@NAME or DIRECTORY@NAME
-	readBackups map[string]bool       // by ID
-	saved       map[model.Stamp]bool  // the writes that a conflict image has had, or that a twin has overwritten
+	stamp       model.Stamp                // of the newest write
+	moments     map[string]model.Span      // of snapshots and marks, as IMAGE@NAME or DIRECTORY@NAME
+	readBackups map[string]bool            // by ID
+	exports     map[string][]model.Content // what each file may have
+	saved       map[model.Stamp]bool       // the writes that a conflict image has had, or that a twin has overwritten
 	wishes      []wish
 	machines    []machine
 	promises    []promise
@@ -97,6 +98,8 @@ type image struct {
 	cachedBy map[*world.Host]bool
 	// origin is set in a cloned directory, which has the earlier snapshots of that image.
 	origin *image
+	// formerNames are the names from which a rename has brought snapshots to this one.
+	formerNames []*image
 	// missing are acknowledged writes that a guest has not found again.
 	missing []model.Stamp
 	excuses []excuse
@@ -139,6 +142,7 @@ func New(w *world.World, report func(finding string)) *Checker {
 	c := &Checker{
 		world: w, report: report, saved: map[model.Stamp]bool{}, contestedWrites: map[model.Stamp]write{},
 		directories: map[string]*directory{}, moments: map[string]model.Span{}, readBackups: map[string]bool{},
+		exports: map[string][]model.Content{},
 	}
 	w.OnBoot = c.bootMachine
 	w.OnExit = func(h *world.Host, code int) {

@@ -77,7 +77,7 @@ func (c *Checker) Start(site *world.Site, words []string) (wait func() *world.Pr
 	cmd := &command{site: site, words: words, began: c.world.Now()}
 	checks := []func(){c.expectDryRun(cmd), c.expectLatest(cmd), c.expectChoices(cmd), c.expectRemoval(cmd)}
 	if !cmd.has("--dry-run") {
-		checks = append(checks, c.expectChanges(cmd), c.expectMoment(cmd), c.expectBackup(cmd), c.expectWish(cmd),
+		checks = append(checks, c.expectRename(cmd), c.expectExport(cmd), c.expectChanges(cmd), c.expectMoment(cmd), c.expectBackup(cmd), c.expectWish(cmd),
 			c.expectGuests(cmd), c.expectMove(cmd), c.expectGivenUp(cmd))
 	}
 	if cmd.endsPromises() {
