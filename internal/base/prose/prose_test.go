@@ -97,8 +97,10 @@ func TestSubjectIsAValue(t *testing.T) {
 	if got[0].Without("vms/a") != sent[0] || got[1].Without("vms/a") != lookalike {
 		t.Error("words are dropped that are not the subject")
 	}
-	if rest := Read("directory vms/my db: EOF: twice").Without("vms/my db"); rest != "EOF: twice" {
-		t.Errorf("from 0.6.0: %q", rest)
+	for _, name := range []string{"vms/my db", "vms/"} {
+		if rest := Read("directory " + name + ": EOF: twice").Without(name); rest != "EOF: twice" {
+			t.Errorf("from 0.6.0: %q", rest)
+		}
 	}
 }
 

@@ -15,7 +15,7 @@ var (
 	// insideName matches a text that ends in the middle of the name of a directory or image, which may contain spaces.
 	insideName = regexp.MustCompile(`/\S*[^\s:,;.] $`)
 	// renderedSubject matches a text that begins with a subject.
-	renderedSubject = regexp.MustCompile("^" + subjectStart + `([^\s/]+/.+?)` + subjectEnd)
+	renderedSubject = regexp.MustCompile("^" + subjectStart + `([^\s/]+/.*?)` + subjectEnd)
 	// shellQuotes matches the two forms of quoting that [quoted] uses.
 	shellQuotes = regexp.MustCompile(`'([^']*)'|\\(')`)
 )
