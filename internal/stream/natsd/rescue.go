@@ -17,6 +17,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 	"golang.org/x/sys/unix"
 
 	"tidemark/events"
@@ -134,17 +135,16 @@ func (r *Rescue) fill(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	purged := map[string]uint64{}
 	for _, name := range streams {
 		to := jsfile.StreamFolder(r.Draft.Dir, name)
 		if err := jsfile.LinkStream(jsfile.StreamFolder(r.cfg.Dir, name), to); err != nil {
 			return err
 		}
-		err := errors.Join(
-			jsfile.CutAtHole(to, logs[name], decodeStreamState),
-			jsfile.UnshareInvalid(to),
-			jsfile.EditConfig(to, makeSingle),
-		)
-		if err != nil {
+		if purged[name], err = jsfile.CutAtHole(to, logs[name], decodeStreamState); err != nil {
+			return err
+		}
+		if err := errors.Join(jsfile.UnshareInvalid(to), jsfile.EditConfig(to, makeSingle)); err != nil {
 			return err
 		}
 	}
@@ -162,7 +162,7 @@ func (r *Rescue) fill(ctx context.Context) error {
 		if logs[name] == "" {
 			continue
 		}
-		if err := l.replay(ctx, name, logs[name]); errors.Is(err, jsfile.ErrRaftLog) {
+		if err := l.replay(ctx, name, logs[name], purged[name]); errors.Is(err, jsfile.ErrRaftLog) {
 			r.Incomplete = append(r.Incomplete, name)
 		} else if err != nil {
 			return fmt.Errorf("replay the Raft log of stream %s: %w", name, err)
@@ -181,8 +181,8 @@ func makeSingle(c *server.FileStreamInfo) {
 // replay appends to the named stream the messages that its Raft log holds beyond the stream's end. log is the folder of
 // that Raft log. Entries that never reached a majority are appended too, because the one surviving node cannot tell
 // them from acknowledged entries. It returns [jsfile.ErrRaftLog] if the log does not continue the stream or is
-// unreadable.
-func (l *localClient) replay(ctx context.Context, name, log string) error {
+// unreadable. The stream needs no message up to the sequence purged.
+func (l *localClient) replay(ctx context.Context, name, log string, purged uint64) error {
 	s, err := l.js.Stream(ctx, name)
 	if err != nil {
 		return err
@@ -190,6 +190,12 @@ func (l *localClient) replay(ctx context.Context, name, log string) error {
 	info := s.CachedInfo()
 	cfg := info.Config
 	last := info.State.LastSeq
+	if last < purged {
+		if err := s.Purge(ctx, jetstream.WithPurgeSequence(purged+1)); err != nil {
+			return err
+		}
+		last = purged
+	}
 	held := int64(info.State.Bytes) //nolint:gosec // far below 2^63
 	return jsfile.ReadRaftLog(log, func(p jsfile.Proposal) (err error) {
 		switch {

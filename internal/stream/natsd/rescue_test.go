@@ -118,6 +118,31 @@ func TestRescueFillsTheHolesOfAPowerCut(t *testing.T) {
 	}
 }
 
+// The Raft log begins after message 6, and the stream with message 8, which is in its second block.
+func TestRescueFillsAHoleAtTheStartOfAStream(t *testing.T) {
+	tier.Medium(t)
+	t.Parallel()
+	m, stream := usedMember(t)
+	until(t, "n1 has trimmed it", func(ctx context.Context) error {
+		err := stream.Purge(ctx, jetstream.WithPurgeSequence(8))
+		if streams := m.streams(); len(streams) != 1 || streams[0].State.FirstSeq != 8 {
+			return fmt.Errorf("%+v: %w", streams, err)
+		}
+		return nil
+	})
+	cfg := config(folderAfterKill(t, m))
+	if err := os.Truncate(filepath.Join(jsfile.StreamFolder(cfg.Dir, inspectedStream), "msgs", "2.blk"), 0); err != nil {
+		t.Fatal(err)
+	}
+	r := must(BeginRescue(t.Context(), cfg))(t)
+	s := must(Alone(r.Draft))(t)
+	defer s.Stop()
+	state := must(must(connectLocal(s))(t).js.Stream(t.Context(), inspectedStream))(t).CachedInfo().State
+	if state.FirstSeq > 8 || state.LastSeq != 14 || state.NumDeleted > 0 || len(r.Incomplete) > 0 {
+		t.Errorf("%+v; incomplete: %v", state, r.Incomplete)
+	}
+}
+
 // interruptedFS lets an atomic write fail before its rename, or after it.
 type interruptedFS struct {
 	vfs.FS

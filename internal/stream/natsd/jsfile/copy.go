@@ -77,17 +77,22 @@ func unshare(file string, content []byte) error {
 	return os.WriteFile(file, content, 0o600)
 }
 
-// CutAtHole prepares the duplicate of a cluster member's stream for a single server. If the stream lacks messages in
-// its middle that its Raft log still holds, CutAtHole removes everything after the first such hole, so that a replay of
-// the log can append the messages in order. A single server would otherwise keep the later block files, and take the
-// missing messages for deleted. logFolder is the folder of the Raft log, or empty if there is none.
-func CutAtHole(folder, logFolder string, decode StateDecoder) error {
+// CutAtHole prepares the duplicate of a cluster member's stream for a single server. If the stream lacks messages that its
+// Raft log still holds, CutAtHole removes everything after the first such hole, so that a replay of the log can append the
+// messages in order. A single server would otherwise keep the later block files, and take the missing messages for deleted.
+// logFolder is the folder of the Raft log, or empty if there is none.
+//
+// If all messages before the log were purged, purged is the last of them. The stream may then end earlier, and must skip to it.
+func CutAtHole(folder, logFolder string, decode StateDecoder) (purged uint64, err error) {
 	if logFolder == "" {
-		return nil
+		return 0, nil
 	}
 	log, err := scanRaftLog(logFolder, decode)
 	if err != nil {
-		return err
+		return 0, err
+	}
+	if log.first > log.snapshotted {
+		purged = log.snapshotted
 	}
 	name := filepath.Base(folder)
 	spans := streamSpans{}
@@ -97,21 +102,21 @@ func CutAtHole(folder, logFolder string, decode StateDecoder) error {
 	})
 	stream := spans[name]
 	if err != nil || stream == nil {
-		return err
+		return purged, err
 	}
 
 	// The log cannot replace the later block files if its range of messages is unknown, if it numbers them differently
 	// from the stream, or if it ends before the stream does.
 	if log.first == 0 || log.shifted || log.last < stream.last {
-		return nil
+		return purged, nil
 	}
 	for _, g := range stream.gaps {
-		logFillsGap := g.from > log.snapshotted && g.to >= log.first
-		if logFillsGap {
-			return cutAfter(folder, g.from-1)
+		firstNeeded := max(g.from, log.first)
+		if firstNeeded > log.snapshotted && firstNeeded <= g.to {
+			return purged, cutAfter(folder, g.from-1)
 		}
 	}
-	return nil
+	return purged, nil
 }
 
 // cutAfter removes the block files of a stream that follow the file which holds the sequence last, or all of them if

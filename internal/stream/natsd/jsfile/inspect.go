@@ -139,7 +139,7 @@ type raftLog struct {
 	// snapshotted is the last message that the log cannot replay.
 	snapshotted uint64
 	deleted     []iter.Seq[uint64] // before that message
-	// shifted is set if the proposals are not numbered like the messages, because the server also counts those that failed.
+	// shifted is set if the proposals are not numbered like the messages, which [numbering] prevents in a journal.
 	shifted bool
 }
 
@@ -255,7 +255,10 @@ func (l *raftLog) propose(p Proposal) error {
 	if p.After == 0 { // the log begins with the stream, so the first message is known without a snapshot
 		l.first = max(l.first, 1)
 	}
-	l.shifted = l.shifted || p.After != l.last // the log's numbering has departed from the stream's
+	replacesFailed := p.After+1 == l.last
+	if p.After != l.last && !replacesFailed {
+		l.shifted = true
+	}
 	l.last = max(l.last, p.After+1)
 	return nil
 }

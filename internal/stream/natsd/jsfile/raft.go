@@ -1,6 +1,7 @@
 package jsfile
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
@@ -8,6 +9,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"time"
 
@@ -137,13 +139,55 @@ func StreamOfLog(folder string) (stream string, created time.Time, err error) {
 
 // ReadRaftLog calls f with each message in a log, in order. It returns ErrRaftLog at the first damaged record.
 func ReadRaftLog(folder string, f func(Proposal) error) error {
-	r := &raftReader{deliver: f}
-	return eachBlock(folder, func(_ string, block []byte, valid int) error {
+	stored := &storedProposals{deliver: f}
+	r := &raftReader{deliver: stored.add}
+	err := eachBlock(folder, func(_ string, block []byte, valid int) error {
 		if err := r.records(block[:valid]); err != nil || valid == len(block) {
 			return err
 		}
 		return ErrRaftLog
 	})
+	return cmp.Or(stored.end(), err)
+}
+
+// numbering gives proposals the numbers of their stream. The server's own also count the proposals that it has failed to
+// store, but each append to a journal names the sequence that it follows.
+type numbering struct{ failed uint64 }
+
+// after returns the sequence that the next proposal of a log follows.
+func (n *numbering) after(p Proposal) uint64 {
+	_, rest, _ := bytes.Cut(p.Header, []byte("\r\nNats-Expected-Last-Sequence: "))
+	number, _, _ := bytes.Cut(rest, []byte("\r\n"))
+	if expected, err := strconv.ParseUint(string(number), 10, 64); err == nil && expected <= p.After {
+		n.failed = p.After - expected
+	}
+	return p.After - min(n.failed, p.After)
+}
+
+// storedProposals leaves out the proposals that the server has failed to store. The next one then has the same number.
+type storedProposals struct {
+	deliver func(Proposal) error
+	last    *Proposal // not delivered yet
+}
+
+func (s *storedProposals) add(p Proposal) error {
+	if s.last != nil && s.last.After != p.After {
+		if err := s.end(); err != nil {
+			return err
+		}
+	}
+	s.last = &p
+	return nil
+}
+
+// end delivers the last proposal.
+func (s *storedProposals) end() error {
+	last := s.last
+	if last == nil {
+		return nil
+	}
+	s.last = nil
+	return s.deliver(*last)
 }
 
 // raftReader decodes a log's records. It holds back the messages of an atomic batch until that is committed.
@@ -151,6 +195,7 @@ type raftReader struct {
 	deliver func(Proposal) error
 	purged  func(operation []byte) // it may be nil
 	batch   []Proposal
+	numbers numbering
 }
 
 // records decodes a series of valid records of a Raft log, which have neither subject nor headers.
@@ -217,6 +262,7 @@ func (r *raftReader) operation(op byte, b []byte) error {
 		return err
 	}
 	for _, p := range r.batch {
+		p.After = r.numbers.after(p)
 		if err := r.deliver(p); err != nil {
 			return err
 		}
