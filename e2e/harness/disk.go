@@ -126,7 +126,7 @@ func (d *logDisk) survivors(t testing.TB, dst string, random *rand.Rand) {
 		if err != nil {
 			return err
 		}
-		if rel == "front" { // see gatedFS
+		if rel == "front" || rel == "front-used" { // see gatedFS
 			return fs.SkipDir
 		}
 		if !d.names[name] && random.IntN(2) == 0 {

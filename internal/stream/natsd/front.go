@@ -28,6 +28,15 @@ func (s *Server) CloseFront(ctx context.Context, stream string) error {
 	return s.cfg.rings.Close(ctx, stream)
 }
 
+// closeFrontForOther is [Server.CloseFront] for another process, which is refused if the front log is lost. This process finds
+// that in its copy of the directory, and must be able to open the journal for a reset.
+func (s *Server) closeFrontForOther(ctx context.Context, stream string) error {
+	if err := s.CloseFront(ctx, stream); err != nil {
+		return err
+	}
+	return s.cfg.rings.NoneLost(stream)
+}
+
 // replayTimeout is how long the server may take for one request of a replay.
 const replayTimeout = 20 * time.Second
 

@@ -96,6 +96,28 @@ func TestUnrecoveredRingBlocksItsStream(t *testing.T) {
 	}
 }
 
+// The process that runs NATS may have no journal service now, and no other node knows of the front log.
+func TestOtherNodesWaitForALostRing(t *testing.T) {
+	t.Parallel()
+	for _, lost := range []bool{false, true} {
+		dir, _, _ := flushedInRing(t)
+		if lost {
+			if err := os.RemoveAll(filepath.Join(dir, "front")); err != nil {
+				t.Fatal(err)
+			}
+		}
+		s := start(t, config(dir))
+		if err := s.closeFrontForOther(t.Context(), testStream); errors.Is(err, ring.ErrLost) != lost {
+			t.Errorf("lost: %v, but: %v", lost, err)
+		}
+		// A reset of the journal at this node gives the writes up.
+		err := errors.Join(s.CloseFront(t.Context(), testStream), s.cfg.rings.DropReceipt(testStream))
+		if err := errors.Join(err, s.closeFrontForOther(t.Context(), testStream)); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
 func TestRingIsRecoveredAfterAKillInAChangeOfTheLimit(t *testing.T) {
 	tier.Medium(t)
 	t.Parallel()

@@ -462,7 +462,7 @@ func (s *Server) Handlers(siteKey string) []rpc.Handler {
 				return api.Nothing{}, fault.New(fault.Usage, "stream: %w", err)
 			}
 			if r.CloseFront {
-				return api.Nothing{}, s.CloseFront(ctx, r.Stream)
+				return api.Nothing{}, s.closeFrontForOther(ctx, r.Stream)
 			}
 			if r.Trimmed {
 				return api.Nothing{}, s.Trimmed(ctx, r.Stream)

@@ -3,6 +3,7 @@
 // # On disk
 //
 //	DATA/nats/front/STREAM          a ring of 16 MiB, or the receipt that it leaves: its header, closed
+//	DATA/nats/front-used/STREAM     a note with that ring's number
 //	DATA/nats/refused/STREAM-NUMBER a ring whose frames were not applied
 //
 //	page 0    magic, format (1 byte), closed (1), ring number (8), the stream's creation (8),
@@ -22,6 +23,7 @@
 //	both torn                        the journal ends at its hole, frames continue it; the rest was not flushed
 //	anything else                    refused and kept; see [Refusal]
 //
-// A store records its ring's number while the ring is in use, and then opens only with the receipt. So a missing or
-// replaced ring is detected. A ring that is restored to an earlier state of itself is not.
+// A store records its ring's number while the ring is in use, and then opens only with the receipt. The note does
+// the same for other nodes. So a missing or replaced ring is detected. A ring that is restored to an earlier state of itself
+// is not.
 package ring

@@ -68,7 +68,11 @@ func (f *Folder) Make(stream string, created time.Time) (*Ring, error) {
 	if err != nil {
 		return nil, fmt.Errorf("make the front log of %s: %w", stream, err)
 	}
-	return &Ring{folder: f, header: h, file: file}, nil
+	r := &Ring{folder: f, header: h, file: file}
+	if err := f.note(h); err != nil {
+		return nil, errors.Join(fmt.Errorf("note the front log of %s: %w", stream, err), r.Close(), r.Remove())
+	}
+	return r, nil
 }
 
 // newNumber returns a random number for a ring. It is never zero, which stands for no ring.
@@ -187,8 +191,11 @@ func (f *Folder) Settled(stream string, number uint64) error {
 }
 
 // DropReceipt removes a stream's receipt, the closed header that remains of a ring whose messages are all in the
-// journal. The caller no longer needs that proof. A file that is not a receipt stays.
+// journal. The caller no longer needs that proof, or has given the messages up. A file that is not a receipt stays.
 func (f *Folder) DropReceipt(stream string) error {
+	if err := f.dropNote(stream); err != nil {
+		return err
+	}
 	if h, err := f.header(stream); err != nil || !h.Closed {
 		return nil //nolint:nilerr // what is no receipt stays
 	}
@@ -262,8 +269,10 @@ func (f *Folder) Unsettled(exists func(stream string) bool) (streams []string, e
 		h, headerErr := f.header(name)
 		isReceipt := headerErr == nil && h.Closed
 		switch {
-		case strings.HasSuffix(name, unfinished), isReceipt && !exists(name):
+		case strings.HasSuffix(name, unfinished):
 			err = errors.Join(err, f.remove(name))
+		case isReceipt && !exists(name):
+			err = errors.Join(err, f.DropReceipt(name))
 		case events.TakesWrites(name) && !isReceipt:
 			streams = append(streams, name)
 		}

@@ -84,6 +84,9 @@ func (r *Ring) LeaveReceipt() error { return r.folder.leaveReceipt(r.header) }
 
 // Remove deletes the ring. It is called instead of LeaveReceipt when the store no longer records the ring.
 func (r *Ring) Remove() error {
+	if err := r.folder.dropNote(r.header.Stream); err != nil {
+		return err
+	}
 	return errors.Join(r.folder.remove(r.header.Stream), r.folder.fs.SyncDir(r.folder.path("")))
 }
 

@@ -236,6 +236,7 @@ func TestPowerCutInRecovery(t *testing.T) {
 		if must(t, err); len(streams) > 0 {
 			must(t, f.Recover(t.Context(), stream, left))
 		}
+		must(t, f.NoneLost(stream))
 		half, _ := filepath.Glob(f.path("*" + unfinished))
 		if len(f.Refused())+len(half) > 0 || flushed && (len(left.messages) != len(frames) || f.Settled(stream, r.Number()) != nil) {
 			t.Errorf("before %v: %d messages, refused %v, half made %v", op, len(left.messages), f.Refused(), half)

@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/frontlog/ring"
 	"tidemark/services/replayer/internal/async"
 	"tidemark/services/replayer/internal/config"
 	"tidemark/services/replayer/internal/follow"
@@ -545,7 +546,8 @@ func (f *Follower) OpenStore(ctx context.Context) (*store.Store, error) {
 		}
 		// Only a primary has a ring. If the store still refers to one, another node has owned the directory since, so
 		// the ring is obsolete. A later promotion here would fail if the reference remained and the ring was gone.
-		err = r.SetFrontLog(0)
+		rings := ring.In(fsys, f.Dir.Service.Node.NATSDir(), f.Dir.Log)
+		err = errors.Join(r.SetFrontLog(0), rings.DropReceipt(events.JournalStream(f.Dir.Name, f.Dir.ID)))
 	}
 	if err != nil && r != nil {
 		err = errors.Join(err, r.Close())
