@@ -62,6 +62,8 @@ func (p *player) kinds() []kind {
 		{"restart-libvirt SITE TIME", timed(p.restartLibvirt)},
 		{"stop HOSTS", p.each(w.Stop)},
 		{"start HOSTS", p.each(w.Start)},
+		{"save-disk HOSTS", p.each(w.SaveDisk)},
+		{"revert-disk HOSTS", p.each(w.RevertDisk)},
 		{"freeze HOSTS", p.each(w.Freeze)},
 		{"thaw HOSTS", p.each(w.Thaw)},
 		{"fill HOSTS [FREE]", p.fill},

@@ -222,8 +222,15 @@ func TestRemovedBlocksThatReturnAreNoDamage(t *testing.T) {
 	until(t, "it is trimmed", func(ctx context.Context) error { return stream.Purge(ctx, jetstream.WithPurgeSequence(9)) })
 	awaitFirst(9)
 	killed := folderAfterKill(t, m)
-	m.server.Stop()
-	if err := errors.Join(os.RemoveAll(m.cfg.Dir), os.CopyFS(m.cfg.Dir, os.DirFS(killed))); err != nil {
+	m.voter.switching.Lock() // only the server stops: the member must open the next one's routes
+	shutDown(m.srv())
+	err := errors.Join(
+		os.RemoveAll(jsfile.StoreFolder(m.cfg.Dir)),
+		os.Rename(jsfile.StoreFolder(killed), jsfile.StoreFolder(m.cfg.Dir)),
+		os.Rename(filepath.Join(killed, logEndsFile), filepath.Join(m.cfg.Dir, logEndsFile)),
+	)
+	m.voter.switching.Unlock()
+	if err != nil {
 		t.Fatal(err)
 	}
 	until(t, "it runs again", m.revive)

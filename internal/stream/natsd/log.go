@@ -32,6 +32,9 @@ func newServerLog(cfg Config) serverLog {
 }
 
 func (l serverLog) Noticef(format string, v ...any) {
+	if l.member != nil && jsfile.BeganRoute(format) {
+		wait.Wake(l.member.routeBegun)
+	}
 	l.log.Debug("nats server", "detail", fmt.Sprintf(format, v...))
 }
 

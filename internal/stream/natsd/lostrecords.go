@@ -269,7 +269,7 @@ func (all roll) replaces(self report, group string) bool {
 	covered := false // a log that is not suspect reaches as far as the damaged one did
 	for _, r := range all {
 		d, _ := all.doubt(r)
-		suspectStore := d == older || d == diverged || slices.ContainsFunc(r.Quarantined, isUnrepaired)
+		suspectStore := d.ofHistory() || slices.ContainsFunc(r.Quarantined, isUnrepaired)
 		end := r.Logs[group]
 		if end.Index == 0 || suspectStore || slices.Contains(r.DamagedGroups, group) {
 			continue

@@ -45,6 +45,10 @@ type Member struct {
 	stuck   atomic.Pointer[map[string]int] // see [report].Stuck
 	// unsound is why the running server cannot rely on its store; nil if it can. The server itself would go on.
 	unsound atomic.Pointer[unsoundStore]
+	// mustRestart is closed when the member gives up: see [Member.MustRestart].
+	mustRestart chan struct{}
+	// routeBegun is signalled when the server begins the handshake of a route.
+	routeBegun chan struct{}
 	// linkWatch has the servers to which this one has had a route.
 	linkWatch linkWatch
 	// lastRemovalStep is when any member last took a step of a removal.
@@ -105,7 +109,10 @@ func newMember(ctx context.Context, cfg Config) (*Member, error) {
 		return nil, err
 	}
 	voter, err := newVoter(cfg)
-	return &Member{membership: recorded, key: key, stop: func() {}, voter: voter}, err
+	return &Member{
+		membership: recorded, key: key, stop: func() {}, voter: voter,
+		mustRestart: make(chan struct{}), routeBegun: make(chan struct{}, 1),
+	}, err
 }
 
 // start connects the member to its running server s, and begins to answer the other members' requests. It also starts
@@ -135,6 +142,7 @@ func (m *Member) start(ctx context.Context, s *Server) (err error) {
 		}
 	})
 	running.Go(func() { m.keepVoting(background) })
+	running.Go(func() { m.watchRoutes(background) })
 	running.Go(func() { m.watchFollowers(background) })
 	running.Go(func() { m.watchLinks(background) })
 	running.Go(func() { m.watchLogEnds(background) })
@@ -146,7 +154,11 @@ func (m *Member) start(ctx context.Context, s *Server) (err error) {
 	})
 	running.Go(func() { m.reviveOnFault(background) })
 	running.Go(func() { m.resignOnHang(background, m.cfg.Cluster.FailureTimeout.Scale(hangTimeout)) })
-	return errors.Join(answer(m, rollSubject, m.answerRoll), answer(m, keyringSubject, m.keyring))
+	return errors.Join(
+		answer(m, rollSubject, m.answerRoll),
+		answer(m, compareSubject+jsfile.PeerID(m.cfg.Name), m.answerRoll),
+		answer(m, keyringSubject, m.keyring),
+	)
 }
 
 // awaitRouteListener waits for the listener that a server opens in the background.
@@ -214,6 +226,11 @@ func (m *Member) meta() server.RaftzGroup {
 
 // Removed returns a channel that is closed when this server finds that it was removed from its cluster.
 func (m *Member) Removed() <-chan struct{} { return m.gone }
+
+// MustRestart returns a channel that is closed when a member that has served finds that its store is older, or has diverged.
+// What the process has read from the streams may then be of another history too, so all of it must start again. Until then,
+// the member's new routes stay closed.
+func (m *Member) MustRestart() <-chan struct{} { return m.mustRestart }
 
 // Majority returns an error while this server reaches too few of the others for anything to be written.
 func (m *Member) Majority() error {

@@ -57,8 +57,10 @@
 //	roll.go         the members' status reports; followers that do not catch up
 //	placement.go    removing a server; spreading replicas over zones
 //	voting.go       a member with an older copy of its folder does not vote
+//	gaps.go         nor does one that was away while the site continued with such a copy
 //	lostrecords.go  nor does one that has lost records, until a majority has them
-//	voter.go        carries out those two rules, and stamps the store
+//	voter.go        carries out those rules, and stamps the store
+//	routegate.go    a new route stays closed until its two ends have compared their stamps
 //	logends.go      how far its logs have reached, by which lost records are found
 //	quarantine.go   the stores that a member has given up
 //	restart.go      a member starts JetStream, recovers from a failed disk, and resigns if its disk hangs
@@ -365,6 +367,9 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 	if cfg.Cluster.Secret == "" {
 		opts.CustomRouterAuthentication = userCheck(cfg.LocalUsers.Guard(cfg.Log))
 	}
+	if cfg.member != nil && !cfg.withheld {
+		opts.Cluster.Permissions = closedRoute()
+	}
 	return opts, cfg.Cluster.configure(opts)
 }
 
@@ -411,6 +416,9 @@ func (s *Server) Stop() {
 		nc.Close()
 	}
 	shutDown(s.srv())
+	if m := s.Member(); m != nil {
+		m.voter.stampAtStop()
+	}
 }
 
 // shutDown stops a server and waits for it. It also removes the logger: the server does not wait for all its

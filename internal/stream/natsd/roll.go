@@ -86,16 +86,26 @@ type tally struct {
 // stamp seen of each member. A stamp is a time that a member keeps advancing in its store, so that an older copy of the
 // store can be detected.
 func (m *Member) callRoll(ctx context.Context, r rollCall) ([]report, error) {
-	r.Removed = append(r.Removed, m.removed()...)
-	r.Seen = m.voter.currentStatus().Seen
-	reports, _, err := gather[report](ctx, m, rollSubject, r)
+	reports, _, err := gather[report](ctx, m, rollSubject, m.withNews(r))
 	for _, answered := range reports {
-		m.addRemoved(answered.Removed)
-		m.voter.hear(answered.Seen)
-		m.voter.hear(answered.Heard)
-		m.voter.hearRestarts(answered)
+		m.hear(answered)
 	}
 	return reports, err
+}
+
+// withNews adds to a request what this member knows of the others.
+func (m *Member) withNews(r rollCall) rollCall {
+	r.Removed = append(r.Removed, m.removed()...)
+	r.Seen = m.voter.currentStatus().Seen
+	return r
+}
+
+// hear records the news in another member's report.
+func (m *Member) hear(r report) {
+	m.addRemoved(r.Removed)
+	m.voter.hear(r.Seen)
+	m.voter.hear(r.Heard)
+	m.voter.hearGaps(r)
 }
 
 // answerRoll answers another member's request for this member's status. It first records the news in the request: the

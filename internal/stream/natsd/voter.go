@@ -123,6 +123,8 @@ func (v *voter) change(f func(*storeStatus)) {
 
 // hear merges another member's list of the latest stamps, by node, into this member's status. A stamp is the time that
 // a node keeps advancing in its store. The newest stamp of each node is kept, in memory only.
+//
+// A stamp of this member that is later than its store's shows that its machine was reverted, together with its memory.
 func (v *voter) hear(seen map[string]stamp) {
 	v.change(func(s *storeStatus) {
 		heard := map[string]stamp{}
@@ -131,21 +133,22 @@ func (v *voter) hear(seen map[string]stamp) {
 			heard[node] = max(heard[node], at)
 		}
 		s.Heard = heard
+		if heard[v.cfg.Name] > s.Stamp {
+			s.Unproven = true
+		}
 	})
 }
 
-// hearRestarts records the restarts that a member reports of itself, and of nodes that this member has not heard. They
-// are stored with the next stamp. The earlier restarts of an emptied member are kept, because a third member may still
-// have to learn of them.
-func (v *voter) hearRestarts(from report) {
+// hearGaps adds the gaps that a member reports to those that this member knows. They are stored with the next stamp.
+func (v *voter) hearGaps(from report) {
 	v.change(func(s *storeStatus) {
-		heard := map[string][]restart{}
-		maps.Copy(heard, from.HeardRestarts)
-		maps.Copy(heard, s.HeardRestarts)
-		if !from.fresh() {
-			heard[from.Node] = from.Restarts
+		heard := map[string]gaps{}
+		maps.Copy(heard, s.HeardGaps)
+		for node, more := range from.HeardGaps {
+			heard[node] = heard[node].with(more)
 		}
-		s.HeardRestarts = heard
+		heard[from.Node] = heard[from.Node].with(from.Gaps)
+		s.HeardGaps = heard
 	})
 }
 
@@ -194,16 +197,16 @@ func (v *voter) write(record stampRecord) (durable bool) {
 // advance writes a new stamp into the store of a member that follows a leader. The stamp is a time that only grows, so
 // that an older copy of the store can be recognized later. With the stamp, advance stores the other members' stamps and
 // the peer ids of the other servers. The parameter all has the members' reports, and members has those ids.
-func (v *voter) advance(all roll, members []string) {
-	was := v.currentStatus()
-	record := stampRecord{Restarts: was.Restarts, Seen: map[string]stamp{}, Members: members, HeardRestarts: was.HeardRestarts}
+//
+// asked is when the roll call began. A later time could be that of a machine which was reverted since, and would hide that.
+func (v *voter) advance(all roll, members []string, asked time.Time) {
+	was := v.report()
+	record := stampRecord{Seen: map[string]stamp{}, Members: members}
 	// The new stamp is later than every one that is known of this node, even if its clock has gone back.
 	newestKnown := max(was.Stamp, was.External, all.seen(v.cfg.Name), all.heard(v.cfg.Name))
-	record.Stamp = max(stamp(time.Now().UnixMilli()), newestKnown+1)
-	if was.Unproven && !was.Empty { // this is the first stamp after a restart
-		dropped := max(0, len(was.Restarts)+1-restartsMax)
-		record.Restarts = append(slices.Clone(was.Restarts[dropped:]), restart{From: was.Stamp, To: record.Stamp})
-	}
+	record.Stamp = max(stamp(asked.UnixMilli()), newestKnown+1)
+	record.HeardGaps = all.gapsToKeep(was, record.Stamp)
+	record.Gaps = record.HeardGaps[v.cfg.Name]
 
 	maps.Copy(record.Seen, was.Seen)
 	restored := maps.Clone(was.Restored)
@@ -225,6 +228,14 @@ func (v *voter) advance(all roll, members []string) {
 			s.Empty = false
 			s.Restored = restored
 		})
+	}
+}
+
+// stampAtStop stamps the store of a member whose server has stopped. A copy from the last moments of the run is then older too.
+func (v *voter) stampAtStop() {
+	if last := v.currentStatus(); !last.Unproven && !last.Withheld {
+		last.Stamp++
+		v.write(last.stampRecord)
 	}
 }
 
@@ -275,10 +286,16 @@ func startServer(srv *server.Server, cfg Config, opts *server.Options) error {
 }
 
 // keepVoting repeatedly asks the other members for their status, and stops or starts this member's voting accordingly,
-// until ctx ends. The same exchange tells a member that was partitioned which servers have been removed meanwhile.
+// until ctx ends or the member must restart. The same exchange tells a member that was partitioned which servers have been
+// removed meanwhile.
 func (m *Member) keepVoting(ctx context.Context) {
 	for ctx.Err() == nil {
 		delay := m.reviewVote(ctx)
+		select {
+		case <-m.mustRestart:
+			return
+		default:
+		}
 		select {
 		case <-time.After(delay):
 		case <-m.voter.wake:
@@ -303,6 +320,7 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	defer cancel()
 	lostRecords := v.currentStatus().Any()
 	call := rollCall{Streams: inDoubt, Logs: lostRecords || inDoubt}
+	asked := time.Now()
 	reports, _ := m.callRoll(rollCtx, call) // the replies that did arrive count
 
 	// The member's own report replaces its reply, which lacks what only the member itself has. A reply without the
@@ -318,6 +336,11 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	}
 
 	decision := all.decide(self)
+	if admitted && decision.doubt.ofHistory() {
+		m.cfg.Log.Error("this node stops voting, and starts again", "reason", decision.reason)
+		close(m.mustRestart)
+		return 0
+	}
 	goals := all.goals(self)
 	var err error
 	if decision.step != vote || self.Withheld {
@@ -349,8 +372,9 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 		return reviveDelay
 	case decision.doubt != noDoubt:
 		return startRollTimeout
-	case decision.step == vote && meta.Leader != "":
-		v.advance(all, slices.Sorted(maps.Keys(meta.Peers)))
+	case decision.step == vote && len(others) > 0 && (meta.Leader != "" || m.hasContinued(self)):
+		// A member that is alone may only believe that it has a leader, and cannot tell whether it was reverted.
+		v.advance(all, slices.Sorted(maps.Keys(meta.Peers)), asked)
 		if !admitted {
 			// Make the other members record the new stamp now. A member that misses this does so at its next review.
 			_, _ = m.callRoll(ctx, rollCall{Stamped: true})
@@ -366,6 +390,15 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 		return startRollInterval
 	}
 	return rollInterval
+}
+
+// hasContinued reports whether a stream has elected a leader with the store of a member that has not stamped it since its
+// start. If that store is an older copy, it is then too late to give it up, and the next stamp must tell the absent members.
+func (m *Member) hasContinued(self report) bool {
+	if !self.Unproven || self.fresh() {
+		return false
+	}
+	return slices.ContainsFunc(slices.Collect(maps.Values(m.groups())), func(g server.RaftzGroup) bool { return g.Leader != "" })
 }
 
 // carryOut applies a decision about the member's Raft vote. A member votes only while JetStream runs. For the step

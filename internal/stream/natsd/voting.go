@@ -21,38 +21,22 @@ import (
 // its store while it follows a leader, and the newest stamp is also kept in two other places: by the other members, and
 // in a file outside the data folder. A stamp is durable in the store before either gets it, so only an older folder
 // ever has an earlier stamp.
-const (
-	stampFile   = "stamp.json" // in Config.Dir: a stampRecord
-	restartsMax = 16
-)
+const stampFile = "stamp.json" // in Config.Dir: a stampRecord
 
 // stamp is a time in Unix milliseconds that never goes back in one store. No decision compares the stamps of two nodes.
 type stamp int64
 
 func (s stamp) String() string { return time.UnixMilli(int64(s)).UTC().Format(time.RFC3339) }
 
-// restart holds the stamp that a store had when it was opened, and the next one. The store never had a stamp in
-// between.
-type restart struct {
-	From stamp `json:"from"`
-	To   stamp `json:"to"`
-}
-
 // stampRecord holds a store's own stamps, and those that it has seen of the other members.
 type stampRecord struct {
-	Stamp    stamp            `json:"stamp"`
-	Restarts []restart        `json:"restarts,omitempty"`
-	Seen     map[string]stamp `json:"seen,omitempty"`    // by node
-	Members  []string         `json:"members,omitempty"` // the [jsfile.PeerID] of each other server
-	// HeardRestarts holds the restarts that each member has last reported to this one. A starting member votes as soon as
-	// one other member replies, so that one must tell it whether a third has gone back.
-	HeardRestarts map[string][]restart `json:"heard_restarts,omitempty"`
-}
-
-// skips reports whether a store can never have had the stamp s, because its stamps jumped over s at one of its restarts.
-// If another member remembers s for that node, the node must have restarted from an older copy of its store.
-func skips(restarts []restart, s stamp) bool {
-	return slices.ContainsFunc(restarts, func(r restart) bool { return r.From < s && s < r.To })
+	Stamp   stamp            `json:"stamp"`
+	Gaps    gaps             `json:"restarts,omitempty"`
+	Seen    map[string]stamp `json:"seen,omitempty"`    // by node
+	Members []string         `json:"members,omitempty"` // the [jsfile.PeerID] of each other server
+	// HeardGaps holds the gaps of all nodes. A member votes as soon as one other member replies, so that one must tell it
+	// whether a third has gone back.
+	HeardGaps map[string]gaps `json:"heard_restarts,omitempty"`
 }
 
 // readStamp reads the store's stamp file, which holds the times by which an older copy of a member's store is detected.
@@ -128,7 +112,7 @@ type storeStatus struct {
 	Heard map[string]stamp `json:"heard,omitempty"`
 	// Withheld is set while the server runs without JetStream, and so neither votes nor stores.
 	Withheld bool `json:"withheld,omitempty"`
-	// Unproven is set until the member has stamped its store after its start.
+	// Unproven is set until the member has stamped its store after its start, and again if it hears of a later stamp of its own.
 	Unproven bool `json:"unproven,omitempty"`
 	// Empty is set if the member began without streams, and has not followed a leader yet.
 	Empty bool `json:"empty,omitempty"`
@@ -160,6 +144,9 @@ const (
 	torn doubt = "torn"
 )
 
+// ofHistory reports whether the store has another history than the site.
+func (d doubt) ofHistory() bool { return d == older || d == diverged }
+
 // roll is the reports of all members that answer.
 type roll []report
 
@@ -179,7 +166,7 @@ func (all roll) doubt(r report) (doubt, string) {
 	}
 	for _, node := range slices.Sorted(maps.Keys(r.Seen)) {
 		// If r remembers a stamp that the node's present store has never had, the node has restarted from an older copy.
-		if skips(all.restarts(node), r.Seen[node]) {
+		if all.gapsOf(node).contain(r.Seen[node]) {
 			return diverged, fmt.Sprintf(
 				"node %s came back with an older data folder while it was away, so its streams may have diverged", node)
 		}
@@ -188,6 +175,14 @@ func (all roll) doubt(r report) (doubt, string) {
 		return damaged, r.damageReason()
 	}
 	return noDoubt, ""
+}
+
+// shareHistory reports whether no replying member has a store that is older, or has diverged.
+func (all roll) shareHistory() bool {
+	return !slices.ContainsFunc(all, func(r report) bool {
+		d, _ := all.doubt(r)
+		return d.ofHistory()
+	})
 }
 
 // restores reports whether any member has decided that r's store, although suspect, may vote because no better majority
@@ -214,18 +209,6 @@ func (all roll) heard(node string) (newest stamp) {
 		newest = max(newest, r.Heard[node])
 	}
 	return newest
-}
-
-// restarts returns the restarts of a node's store: those in its own reply, or else those that the others have heard of.
-// A node that has been emptied has forgotten its restarts, so the others' word counts for it too.
-func (all roll) restarts(node string) (heard []restart) {
-	for _, r := range all {
-		if r.Node == node && !r.fresh() {
-			return r.Restarts
-		}
-		heard = append(heard, r.HeardRestarts[node]...)
-	}
-	return heard
 }
 
 // step is what a member does with its store.
@@ -316,22 +299,24 @@ func (all roll) decide(self report) decision {
 //
 // If the other members have a leader and a quorum without it, the member gives up its store and starts empty (the step
 // renew). If all members have replied and too few have sound stores, it votes anyway (the step restore), unless another
-// member is known to have a newer store, in which case it starts empty too. So does a diverged member if no other is in
-// doubt, because the others then hold the history with which the site has continued. In all other cases it withholds its
-// vote, which is the zero value of step.
+// member is known to have a newer store, in which case it starts empty too. So does a diverged member if no other keeps
+// a store that is in doubt, because the others then hold the history with which the site has continued. In all other cases it
+// withholds its vote, which is the zero value of step.
 func (all roll) decideOlder(self report, why doubt, reason string) decision {
 	result := decision{doubt: why, reason: reason, doubted: map[string]stamp{}}
 	for _, r := range all {
-		if d, _ := all.doubt(r); d == older || d == diverged {
+		if d, _ := all.doubt(r); d.ofHistory() {
 			result.doubted[r.Node] = r.Stamp
 		}
 	}
 
 	census := all.count(self)
 	outdated := all.outdated()
-	othersTrusted := !slices.ContainsFunc(all, func(r report) bool { return r.Node != self.Node && !all.trusts(r) })
+	staysInDoubt := func(r report) bool {
+		return r.Node != self.Node && !all.trusts(r) && !slices.Contains(outdated, r.Node)
+	}
 	emptyAfterRenewal := len(all) - census.healthy
-	superseded := why == diverged && othersTrusted && emptyAfterRenewal < Replicas
+	superseded := why == diverged && !slices.ContainsFunc(all, staysInDoubt) && emptyAfterRenewal < Replicas
 	switch {
 	case census.serves():
 		result.step = renew

@@ -31,10 +31,10 @@ func TestDecideOnVoting(t *testing.T) {
 	empty := func(r *report) {
 		r.storeStatus = storeStatus{Empty: true, Unproven: true, Stamp: 300}
 	}
-	wentBack := func(r *report) { r.Stamp, r.Unproven, r.Restarts = 300, false, []restart{{50, 300}} }
-	restarted := func(r *report) { r.Stamp, r.Unproven, r.Restarts = 300, false, []restart{{100, 300}} }
+	wentBack := func(r *report) { r.Stamp, r.Unproven, r.Gaps = 300, false, gaps{{50, 300}} }
+	restarted := func(r *report) { r.Stamp, r.Unproven, r.Gaps = 300, false, gaps{{100, 300}} }
 	heardN2 := func(from stamp) func(*report) {
-		return func(r *report) { r.Seen["n2"], r.HeardRestarts = 300, map[string][]restart{"n2": {{from, 300}}} }
+		return func(r *report) { r.Seen["n2"], r.HeardGaps = 300, map[string]gaps{"n2": {{from, 300}}} }
 	}
 	restored := func(r *report) { r.Restored = map[string]stamp{"n1": 100} }
 	for name, c := range map[string]struct {
@@ -63,10 +63,11 @@ func TestDecideOnVoting(t *testing.T) {
 		"an absent one went back":      {roll{node("n1"), node("n3", heardN2(50), leads)}, withhold, diverged},
 		"an absent one has restarted":  {roll{node("n1"), node("n3", heardN2(100), leads)}, vote, noDoubt},
 		"it has an empty folder now":   {roll{node("n1"), node("n2", empty), node("n3", heardN2(50), votes)}, renew, diverged},
-		"its own word outweighs that":  {roll{node("n1"), node("n3", heardN2(50), votes), node("n2", restarted)}, vote, noDoubt},
+		"it has forgotten that":        {roll{node("n1"), node("n3", heardN2(50), votes), node("n2", restarted)}, withhold, diverged},
+		"it was restored again":        {roll{node("n1"), node("n3", heardN2(50), votes), node("n2")}, renew, diverged},
 		"it was emptied, and restarts": {roll{node("n1"), node("n2", empty, func(r *report) { r.Empty = false }), node("n3", heardN2(50))}, renew, diverged},
 		"the third is damaged":         {roll{node("n1"), node("n2", wentBack), node("n3", heardN2(50), func(r *report) { r.Damage = "lost" })}, restore, diverged},
-		"both others are empty":        {roll{node("n1", func(r *report) { r.HeardRestarts = map[string][]restart{"n2": {{50, 300}}} }), node("n2", empty), node("n3", empty)}, restore, diverged},
+		"both others are empty":        {roll{node("n1", func(r *report) { r.HeardGaps = map[string]gaps{"n2": {{50, 300}}} }), node("n2", empty), node("n3", empty)}, restore, diverged},
 		"and the third is older too":   {roll{node("n1"), node("n2", empty), node("n3", heardN2(50), witnessed)}, restore, diverged},
 		"and has elected a leader":     {roll{node("n1"), node("n2", wentBack, votes), node("n3", leads, func(r *report) { r.Seen["n2"] = 300 })}, renew, diverged},
 	} {
@@ -98,14 +99,14 @@ func TestOlderStoresRememberAMemberThatOpensItsStreams(t *testing.T) {
 
 func TestMemberRemembersWhatItWasToldOfAnEmptiedNode(t *testing.T) {
 	members := []string{jsfile.PeerID("n2")}
-	wentBack := report{Node: "n1", Stamp: 300, Members: members, Restarts: []restart{{50, 300}}}
+	wentBack := report{Node: "n1", Stamp: 300, Members: members, Gaps: gaps{{50, 300}}}
 	emptied := report{Node: "n1", Stamp: 400, Empty: true}
 	n2 := &voter{cfg: Config{Name: "n2"}, status: storeStatus{Stamp: 100, Members: members, Seen: map[string]stamp{"n1": 100}}}
 	n3 := &voter{cfg: Config{Name: "n3"}}
-	n3.hearRestarts(wentBack)
-	n3.hearRestarts(emptied)
-	n2.hearRestarts(n3.report())
-	n2.hearRestarts(emptied)
+	n3.hearGaps(wentBack)
+	n3.hearGaps(emptied)
+	n2.hearGaps(n3.report())
+	n2.hearGaps(emptied)
 	if d, _ := (roll{emptied, n2.report()}).doubt(n2.report()); d != diverged {
 		t.Errorf("without n3's reply, the doubt about n2 is %q", d)
 	}

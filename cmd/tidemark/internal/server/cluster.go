@@ -218,9 +218,12 @@ type clusterWait struct {
 	stopHTTP  func()
 }
 
+// errOtherHistory ends one attempt of [Run]: see [natsd.Member.MustRestart].
+var errOtherHistory = fault.New(fault.NotReady, "the site has continued with another history than this node's")
+
 // watchCluster starts a goroutine that logs which other nodes the embedded NATS server is waiting for, and closes
 // p.clusterWait.hasLeader when the wait is over. The goroutine stops the process if waiting cannot succeed, or if the
-// node is later removed from its site.
+// node is later removed from its site. Another starts the process again if the site turns out to have another history.
 func (p *process) watchCluster(ctx context.Context) {
 	m := p.member()
 	p.clusterWait.hasLeader = make(chan struct{})
@@ -253,6 +256,11 @@ func (p *process) watchCluster(ctx context.Context) {
 		if wait.Receive(ctx, m.Removed()) {
 			p.log.Warn("this node was removed from its site for good, and stops")
 			p.cancel(nil)
+		}
+	}()
+	go func() {
+		if wait.Receive(ctx, m.MustRestart()) {
+			p.cancel(errOtherHistory)
 		}
 	}()
 }

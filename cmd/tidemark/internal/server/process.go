@@ -46,7 +46,8 @@ import (
 //
 // The command `tidemark cluster rescue` turns one node of a cluster into a single server. Despite its cluster flags,
 // that node then runs alone until the other nodes exist. An empty node that connects to a rescued node must take the
-// cluster's new name. A running NATS server cannot rename its cluster, so Run starts the empty node again.
+// cluster's new name. A running NATS server cannot rename its cluster, so Run starts the empty node again. It also
+// starts a node again that returns to a site with another history.
 func Run(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) (err error) {
 	if cfg.memory, err = memorylimit.Adopt("serve", memory.ServeMin, log); err != nil {
 		return err
@@ -72,10 +73,12 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) (err 
 	}
 	for {
 		err := serve(ctx, cfg, log, out)
-		if !errors.Is(err, natsd.ErrNewEra) {
+		switch {
+		case errors.Is(err, natsd.ErrNewEra):
+			log.Info("the site was rescued: this empty node starts again to join it")
+		case !errors.Is(err, errOtherHistory):
 			return err
 		}
-		log.Info("the site was rescued: this empty node starts again to join it")
 	}
 }
 
@@ -173,7 +176,10 @@ func serve(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) err
 		}
 	}
 	p.clusterWait.stopHTTP()
-	return runActors(ctx, log, p.actors(out))
+	if err := runActors(ctx, log, p.actors(out)); err != nil || !errors.Is(context.Cause(ctx), errOtherHistory) {
+		return err
+	}
+	return errOtherHistory
 }
 
 // open locks the data folder and opens the NBD and HTTP listeners, which fails if another process holds any of them. It

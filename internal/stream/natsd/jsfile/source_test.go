@@ -86,6 +86,8 @@ func TestServerHasTheLayout(t *testing.T) {
 	)
 	server.mustHave(t, "accounts.go", // natsd links to it
 		"func (a *Account) subscribeInternal(subject string, cb msgHandler) (*subscription, error) {")
+	server.mustHave(t, "route.go", // natsd links to it
+		"func (s *Server) sendSubsToRoute(route *client, idx int, account string) {")
 	server.mustHave(t, "events.go",
 		"type msgHandler func(sub *subscription, client *client, acc *Account, subject, reply string, rmsg []byte)")
 	server.mustHave(t, "jetstream_api.go", "JSApiStreamPurgeRequest struct { Sequence uint64 `json:\"seq,")

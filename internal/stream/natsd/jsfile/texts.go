@@ -45,6 +45,9 @@ func DialedRoute(format string) (id uint64, ok bool) {
 	return id, err == nil
 }
 
+// BeganRoute recognises the format of the notice about a route that the server has just dialed or accepted.
+func BeganRoute(format string) bool { return strings.Contains(format, "Route connection created") }
+
 var portOrID = regexp.MustCompile(`:\d+( |->|: )`)
 
 // WithoutConnection removes port numbers and connection ids from a line of the server's log, so that the lines about

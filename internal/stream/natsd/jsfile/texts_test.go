@@ -58,6 +58,7 @@ func TestServerHasTheTexts(t *testing.T) {
 		{anonymous, "client.go", "Sprintf(", "%s - cid:%d", []any{"host:4711", 7}},
 		{denied, "client.go", "Sprintf(", "Permissions Violation for Publish to %q", []any{"a.b"}},
 		{dialed, "route.go", "Debugf(", "Route connect msg sent", nil},
+		{BeganRoute, "route.go", "Noticef(", "Route connection created", nil},
 		{AwaitsRoutes, "raft.go", "Warnf(", "Waiting for routing to be established...", nil},
 		{route("does not answer"), "route.go", "connErrFmt = ", "Error trying to connect to route (attempt %v): %v", nil},
 		{route("another secret"), "client.go", "Errorf(", "TLS %s handshake error: %v%s", []any{"route", x509.UnknownAuthorityError{}, ""}},
