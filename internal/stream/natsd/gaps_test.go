@@ -61,8 +61,8 @@ func (s *stampedSite) restart(v *voter) {
 	v.status = storeStatus{stampRecord: v.status.stampRecord, Unproven: true}
 }
 
-// leaveN2Behind lets n3 and an earlier state of n1 continue without n2.
-func (s *stampedSite) leaveN2Behind(withMemory bool) {
+// goBackWithoutN2 lets n3 continue with an earlier state of n1.
+func (s *stampedSite) goBackWithoutN2(withMemory bool) {
 	saved := s.n1.status
 	s.run(s.n1, s.n2)
 	s.n1.status = saved
@@ -80,17 +80,17 @@ func doubtOfFirst(voters ...*voter) doubt {
 
 func TestAbsentMemberLearnsThatTheSiteWentBack(t *testing.T) {
 	for name, meanwhile := range map[string]func(*stampedSite){
-		"n1 was restored":                 func(s *stampedSite) { s.leaveN2Behind(false) },
-		"n1 was reverted with its memory": func(s *stampedSite) { s.leaveN2Behind(true) },
+		"n1 was restored":                 func(s *stampedSite) { s.goBackWithoutN2(false) },
+		"n1 was reverted with its memory": func(s *stampedSite) { s.goBackWithoutN2(true) },
 		"n1 has restarted often since": func(s *stampedSite) {
-			s.leaveN2Behind(false)
+			s.goBackWithoutN2(false)
 			for range 2 * gapsMax {
 				s.restart(s.n1)
 				s.run(s.n1, s.n3)
 			}
 		},
 		"n1 has rejoined with an empty folder": func(s *stampedSite) {
-			s.leaveN2Behind(false)
+			s.goBackWithoutN2(false)
 			s.n1.beginEmpty()
 			s.run(s.n1, s.n3)
 		},

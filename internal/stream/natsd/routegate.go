@@ -22,7 +22,7 @@ import (
 
 const (
 	// compareSubject is followed by the [jsfile.PeerID] of the member that answers. Unlike a roll call, the request never
-	// waits behind one that counts streams.
+	// waits for one that counts streams.
 	compareSubject = "tidemark.member.compare."
 	// compareDelayMin is the first delay before a member looks for a new route again, or repeats its request. It doubles up
 	// to routePingInterval.
@@ -136,7 +136,7 @@ func (r route) open(remote string) {
 		}
 		c, ok := reflect.TypeAssert[server.ClientAuthentication](reflect.NewAt(field.Type().Elem(), field.UnsafePointer()))
 		if ok && c.GetID() == r.id {
-			c.RegisterUser(&server.User{}) // who may do everything
+			c.RegisterUser(&server.User{}) // a user without permissions has no limits
 			sendSubscriptions(r.server, field.UnsafePointer(), place, account)
 		}
 	}
