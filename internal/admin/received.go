@@ -33,7 +33,7 @@ func (c *Client) AwaitReceived(ctx context.Context, d api.Directory, when events
 			return nil
 		}
 		lacking = fault.New(fault.NotFound, "the replica of %s here may lack the changes after %s; `--at %v` takes the newest state that it has",
-			d.Name, until.Time().Local().Format(time.RFC3339Nano), s.Position.Position)
+			d.Name, localTime(until), s.Position.Position)
 		if s.Lag.SilentFor > 0 || s.Ended != nil || !wait.Sleep(ctx, RetryDelay) {
 			return lacking
 		}

@@ -91,7 +91,7 @@ func sortByTime(points []api.RetainedPoint) {
 
 // FindMoment finds the past state of a directory that at names by a time, a position or a user's mark. It looks among
 // the points that this site has retained in vaults, and otherwise in the history that the directory itself keeps. The
-// returned vault is zero if the state is in that history.
+// returned vault is zero if the state is in that history. The returned time is that of the state's data.
 //
 // If there are retained points, timeout bounds the request for the history, because the copy may be damaged beyond
 // repair. notef gets the remarks that the user should see about the choice.
@@ -147,8 +147,27 @@ func (c *Client) FindMoment(
 		notef("this site has retained %v for that time; by the primary's clock it was at %v, which --at takes too",
 			p.Position, mirrored.Position)
 	}
-	return api.ResolvedPoint{Time: cmp.Or(p.Time, p.PrimaryTime), Position: p.Position}, p.VaultID, nil
+
+	asOf := timeOfData(*p, at.Time)
+	if at.Time != 0 && p.Time > at.Time {
+		notef("this site has had %v only since %s, so the choice rests on the primary's clock", p.Position, localTime(p.Time))
+	}
+	if asOf < at.Time {
+		notef("the retained point %v may lack the changes after %s; `%s` lists the others", p.Position, localTime(asOf), list)
+	}
+	return api.ResolvedPoint{Time: asOf, Position: p.Position}, p.VaultID, nil
 }
+
+// timeOfData returns a time up to which a retained point has every change. It is not after asked, unless that is zero.
+func timeOfData(p api.RetainedPoint, asked events.Instant) events.Instant {
+	until := p.CompleteUntil
+	if until == 0 { // only the stamp of its last change is known, and that change was made before it arrived
+		until = min(p.PrimaryTime, cmp.Or(p.Time, p.PrimaryTime))
+	}
+	return min(until, cmp.Or(asked, until))
+}
+
+func localTime(i events.Instant) string { return i.Time().Local().Format(time.RFC3339Nano) }
 
 // choosePoint returns the retained point (a past state in a vault) that at names, or nil if the directory's own history
 // is to be used. points are ordered by time. mirrored is the position that the history gives for at, or zero. The

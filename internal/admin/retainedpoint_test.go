@@ -51,3 +51,22 @@ func TestChoosePoint(t *testing.T) {
 		}
 	}
 }
+
+func TestTimeOfData(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		point       api.RetainedPoint
+		asked, want events.Instant
+	}{
+		"made in a pause":                  {api.RetainedPoint{PrimaryTime: 10, CompleteUntil: 20, Time: 90}, 100, 20},
+		"the primary's clock is ahead":     {api.RetainedPoint{PrimaryTime: 500, CompleteUntil: 20, Time: 90}, 100, 20},
+		"idle until after the time":        {api.RetainedPoint{PrimaryTime: 10, CompleteUntil: 200, Time: 10}, 100, 100},
+		"by its position":                  {api.RetainedPoint{PrimaryTime: 10, CompleteUntil: 20, Time: 90}, 0, 20},
+		"of an earlier release":            {api.RetainedPoint{PrimaryTime: 10, Time: 90}, 100, 10},
+		"a mark that is older than vaults": {api.RetainedPoint{PrimaryTime: 10}, 0, 10},
+	} {
+		if got := timeOfData(c.point, c.asked); got != c.want {
+			t.Errorf("%s: %d, want %d", name, got, c.want)
+		}
+	}
+}

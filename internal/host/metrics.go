@@ -228,7 +228,7 @@ func scheduleGauges(role events.Role) Gauges {
 			}
 			gauge(taken, float64(one.LastTaken)/float64(time.Second), one.Name)
 			gauge(snapshots, float64(one.Snapshots), one.Name)
-			if one.Snapshots > 0 {
+			if one.Snapshots > 0 && !one.AgeUnknown {
 				gauge(age, one.AgeSeconds, one.Name)
 			}
 		}

@@ -34,6 +34,8 @@ type catalogue struct {
 	nextSnapshot  events.SnapshotID
 	goneImages    []events.ImageID    // to be deleted by the next checkpoint
 	goneSnapshots []events.SnapshotID // likewise
+	// formerNamesStale is set if the [FormerNames] differ from the metadata.
+	formerNamesStale bool
 
 	tracked []*changes // of each [Tracker]; guarded by core.applying
 }
@@ -288,6 +290,7 @@ func (cat *catalogue) gatherRecords(c *commit) {
 		s.recorded = true
 	}
 	cat.schedules.gather(c)
+	cat.gatherFormerNames(c)
 	c.goneImages = cat.goneImages
 	c.goneSnapshots = cat.goneSnapshots
 	cat.goneImages = nil

@@ -372,10 +372,10 @@
 //	reading         reader.go digest.go objectstates.go waiter.go integrity.go walk.go tree.go
 //	                examine.go scrub.go offer.go repair.go origin.go bychecksum.go parentproofs.go
 //	the catalogue   catalogue.go check.go intent.go image.go staged.go clients.go jobs.go restorepoints.go
-//	                extents.go trash.go quarantine.go schedules.go changes.go sealedparcels.go
+//	                extents.go trash.go quarantine.go schedules.go changes.go sealedparcels.go formernames.go
 //	layers          layer.go layerread.go layerwrite.go layerstore.go checksums.go damage.go substitutes.go
 //	                fragments.go checksumcache.go labels.go lostchecksums.go shortfiles.go
-//	positions       progress.go markers.go
+//	positions       progress.go markers.go losses.go
 //	metadata        metadata.go codec.go records.go metafile.go
 //	basics          core.go errors.go objects.go radix.go objectcopy.go blockset.go
 package store

@@ -99,6 +99,10 @@ func (f *Fork) begin(source *Store) error {
 	if err := f.arrange(point); err != nil {
 		return err
 	}
+	source.core.mu.RLock()
+	names := source.catalogue.formerNames()
+	source.core.mu.RUnlock()
+	st.catalogue.adoptFormerNames(names)
 	return st.jobs.adopt(point.Jobs)
 }
 

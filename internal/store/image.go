@@ -297,7 +297,11 @@ func (img *Image) currentAttributes() attributes {
 func (img *Image) change(f func(a *attributes)) {
 	img.core.mu.Lock()
 	defer img.core.mu.Unlock()
+	names, snapshots := img.names, img.snapshots
 	f(&img.attributes)
+	if !slices.Equal(names, img.names) {
+		img.catalogue.keepNames(snapshots, names)
+	}
 	img.stale = true
 	img.core.metaDirty = true
 }
@@ -413,6 +417,8 @@ type Snapshot struct {
 	name      string
 	protected bool
 	frozen    bool
+	// imageNames are those that the image had when the snapshot was taken. They are nil until the image's names change.
+	imageNames []string
 
 	stale    bool // its record differs from the metadata; guarded by core.applying
 	recorded bool // the metadata have a record of it; guarded by core.applying
@@ -539,7 +545,7 @@ func SnapshotUUID(id events.SnapshotID, position events.Position, created events
 // UUID returns the snapshot's [SnapshotUUID].
 func (s *Snapshot) UUID() string { return SnapshotUUID(s.id, s.position, s.created) }
 
-// ImageUUID identifies an image within a history. Images created on both sides of a split brain can have the same UUID.
+// ImageUUID identifies an image within a history. See [Store.NewImageID] for histories that have diverged.
 func (id Identity) ImageUUID(image events.ImageID) string {
 	return stableid.Image(id.History, uint64(image))
 }

@@ -296,6 +296,7 @@ type commit struct {
 	jobsAndPoints  func(*bbolt.Tx) error // stores jobs and restore points; nil: unchanged
 	clients        func(*bbolt.Tx) error // the same for the client table
 	schedules      func(*bbolt.Tx) error // for the schedule table
+	formerNames    func(*bbolt.Tx) error // for the [FormerNames]
 	vault          func(*bbolt.Tx) error // for the record of a vault
 	damage         func(*bbolt.Tx) error // and for the known damage
 	lostChecksums  func(*bbolt.Tx) error // deletes the record of lost checksum files; nil: unchanged
@@ -322,7 +323,7 @@ func (m *metadata) store(c *commit) error {
 		if err := c.storeHistory(tx); err != nil {
 			return err
 		}
-		optional := []func(*bbolt.Tx) error{c.jobsAndPoints, c.clients, c.schedules, c.vault, c.damage, c.lostChecksums}
+		optional := []func(*bbolt.Tx) error{c.jobsAndPoints, c.clients, c.schedules, c.formerNames, c.vault, c.damage, c.lostChecksums}
 		for _, store := range optional {
 			if store == nil {
 				continue

@@ -215,6 +215,7 @@ func (st *Store) load() error {
 			st.restorePoints.load(tx, s),
 			st.clients.load(tx),
 			st.catalogue.loadSchedules(tx),
+			st.catalogue.loadFormerNames(tx),
 		)
 		if err != nil {
 			return err

@@ -424,6 +424,10 @@ func (st *Store) NextImageID() events.ImageID {
 	return st.catalogue.nextImage
 }
 
+// NewImageID returns the number for a new image. Unlike [Store.NextImageID], it also avoids the numbers of images whose
+// creation was lost.
+func (st *Store) NewImageID() events.ImageID { return max(st.NextImageID(), firstImageID(st.Tags())) }
+
 // NextSnapshotID returns a number above that of every snapshot there ever was, as of the
 // messages applied.
 func (st *Store) NextSnapshotID() events.SnapshotID {
@@ -580,7 +584,7 @@ func (img *Image) ContentVersion() events.Position {
 func (st *Store) Timeline(img *Image) string {
 	var lossy events.Tag
 	for _, t := range st.Tags() {
-		if t.Reason == events.TagForced || t.Reason == events.TagLost {
+		if mayHaveLost(t) {
 			lossy = t.Tag
 		}
 	}

@@ -27,11 +27,12 @@ type SyncStart struct {
 	NextSnapshot events.SnapshotID `json:"next_snapshot"`
 	NextLayer    LayerID           `json:"next_layer"`
 
-	Jobs      []Job                    `json:"jobs,omitempty"`
-	Keep      events.HistoryConfigured `json:"keep,omitzero"`
-	Points    []*RestorePoint          `json:"points,omitempty"`
-	Clients   clienttable.Table        `json:"clients,omitzero"`
-	Schedules ScheduleTable            `json:"schedules,omitzero"`
+	Jobs        []Job                    `json:"jobs,omitempty"`
+	Keep        events.HistoryConfigured `json:"keep,omitzero"`
+	Points      []*RestorePoint          `json:"points,omitempty"`
+	Clients     clienttable.Table        `json:"clients,omitzero"`
+	Schedules   ScheduleTable            `json:"schedules,omitzero"`
+	FormerNames FormerNames              `json:"former_names,omitempty"`
 
 	// Empty lists the layers that have no objects, in ascending order. The follower need not ask for theirs: replay brings
 	// any that they get later.
@@ -66,6 +67,7 @@ func (st *Store) SyncStart() (SyncStart, error) {
 	s.Points = st.restorePoints.points
 	s.Clients = st.clients.All()
 	s.Schedules = st.catalogue.schedules.table
+	s.FormerNames = st.catalogue.formerNames()
 	for _, record := range s.Layers {
 		if !st.layers.byID[record.ID].objects.any() {
 			s.Empty = append(s.Empty, record.ID)
@@ -145,6 +147,7 @@ func (st *Store) adopt(start SyncStart) error {
 
 	st.operations.unfinished = slices.Clone(start.Unfinished)
 	st.operations.started = slices.Clone(start.Unfinished)
+	st.catalogue.adoptFormerNames(start.FormerNames)
 	st.catalogue.nextImage = start.NextImage
 	st.catalogue.nextSnapshot = start.NextSnapshot
 	st.layers.next = start.NextLayer

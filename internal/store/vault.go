@@ -52,8 +52,10 @@ type RetainedPoint struct {
 	// Time is when its last change arrived, or its mark was set, by this node's clock. It is zero for a mark that is older
 	// than the vault.
 	Time events.Instant `json:"time,omitzero"`
-	Mark string         `json:"mark,omitempty"` // the name that the primary gave it
-	Own  bool           `json:"own,omitempty"`  // the vault has set it
+	// Complete is the time up to which it has every change of the primary, by this node's clock. Zero means unknown.
+	Complete events.Instant `json:"complete,omitzero"`
+	Mark     string         `json:"mark,omitempty"` // the name that the primary gave it
+	Own      bool           `json:"own,omitempty"`  // the vault has set it
 	// Mirrored is set while the primary has a restore point at this position too.
 	Mirrored bool `json:"mirrored,omitempty"`
 	// Ageing is set once it is neither the vault's newest own point nor a mark of the primary. Age counts from then.
@@ -77,6 +79,8 @@ type vaultRecord struct {
 	// What has happened since that point: when the last change arrived (zero if none has), and which images were written.
 	Changed events.Instant          `json:"changed"`
 	Written map[events.ImageID]bool `json:"written"`
+	// Complete is as in [RetainedPoint], for the vault's present state.
+	Complete events.Instant `json:"complete,omitzero"`
 
 	// Own points use up numbers of layers, so the numbers differ from those in the journal. Origins has the primary's
 	// numbers of the layers that existed at the newest own point. Those of later layers are lower by Skew.
@@ -93,6 +97,33 @@ type Vault struct {
 	vaultRecord
 	stale    bool           // the record differs from the metadata
 	from, to events.Instant // the messages that are being applied have arrived between these
+	dating   Dating         // of those messages
+}
+
+// Dating is what a replica knows of its primary, for dating data by this node's clock. The zero value knows nothing.
+type Dating struct {
+	// Head is where the primary's journal ended at the time Heard.
+	Head  events.Position
+	Heard events.Instant
+	// Offset turns a time of the primary's clock into one of this node's. It counts only if Measured is set.
+	Offset   time.Duration
+	Measured bool
+}
+
+// local returns when the primary has logged an entry with a stamp, or zero if that is unknown.
+func (d Dating) local(stamp events.Instant) events.Instant {
+	if !d.Measured {
+		return 0
+	}
+	return max(0, min(stamp+events.Instant(d.Offset), d.Heard))
+}
+
+// CompleteUntil returns the time up to which a copy at a mark has every change, or zero if that is unknown.
+func (d Dating) CompleteUntil(at events.Mark) events.Instant {
+	if at.Position >= d.Head {
+		return d.Heard
+	}
+	return d.local(at.Time)
 }
 
 // Vault returns the store's vault, or nil for an ordinary store.
@@ -205,11 +236,38 @@ func (v *Vault) change(f func()) error {
 }
 
 // Apply applies messages to the vault, like [Store.ApplyRun]. By this node's clock they have arrived between the times
-// from and to. The vault dates its points by the times in the messages, but only within those bounds.
-func (v *Vault) Apply(ms []events.JournalMessage, seq uint64, from, to events.Instant) error {
+// from and to. The vault dates its points by the times in the messages, but only within those bounds. A
+// message may be much older than its arrival, so dating tells up to when the points are complete.
+func (v *Vault) Apply(ms []events.JournalMessage, seq uint64, from, to events.Instant, dating Dating) error {
 	v.from = from
 	v.to = to
+	v.dating = dating
 	return v.store.ApplyRun(ms, seq)
+}
+
+// Confirm records up to when the vault's present state is complete, if dating tells that. The vault must have the
+// history of that primary. The next [Vault.Advance] stores the result.
+func (v *Vault) Confirm(dating Dating) {
+	v.store.core.applying.Lock()
+	defer v.store.core.applying.Unlock()
+	if until := dating.CompleteUntil(v.store.progress.applied); until != 0 {
+		v.setComplete(until)
+	}
+}
+
+// setComplete records that the present state has every change up to a time, which is zero if it is unknown. So has the
+// newest point, unless something has changed since, or the history lacks writes that followed it.
+func (v *Vault) setComplete(until events.Instant) {
+	v.Complete = until
+	if until == 0 || v.Changed != 0 {
+		return
+	}
+	if _, lost := LossAfter(v.store.progress.tags, v.Newest); lost {
+		return
+	}
+	if p := v.find(v.Newest); p != nil {
+		p.Complete = until
+	}
 }
 
 // Rejects reports whether an error of [Store.ApplyRun] means that the entries do not fit the store's state, so that
@@ -345,6 +403,7 @@ func (v *Vault) setPoint(at stamp) bool {
 	p := v.find(at.position)
 	p.Own = true
 	p.Time = cmp.Or(p.Time, v.Changed)
+	p.Complete = v.Complete
 	p.Ageing = false
 	p.Age = 0
 
@@ -402,6 +461,7 @@ func (v *Vault) beforeWrite(image events.ImageID, at stamp) {
 		v.Written = map[events.ImageID]bool{}
 	}
 	v.Written[image] = true
+	v.setComplete(v.dating.local(at.time))
 	v.Changed = max(v.Changed, v.arrival(at))
 	v.stale = true
 }
@@ -413,6 +473,7 @@ func (v *Vault) beforeWrite(image events.ImageID, at stamp) {
 // vault to keep an unlimited number of layers. The removal of a scheduled snapshot is routine, and gets a point only
 // while most credits are left. beforeEntry also notes when the last change to an image has arrived.
 func (v *Vault) beforeEntry(e events.Event, at stamp) {
+	v.setComplete(v.dating.local(at.time))
 	intent := v.store.operations.intentOf(e)
 	removes, loses := v.weigh(intent)
 	// An attack on the primary often begins with removals. So while there are credits to spare, even a removal that loses
@@ -471,7 +532,7 @@ func (v *Vault) intercept(intent events.Event, at stamp) events.Event {
 	switch e := intent.(type) {
 	case events.RestorePointSet:
 		if e.Name != "" && v.store.CheckIntact() == nil {
-			v.Points = append(v.Points, RetainedPoint{Position: at.position, Time: v.arrival(at), Mark: e.Name, Mirrored: true})
+			v.Points = append(v.Points, RetainedPoint{Position: at.position, Time: v.arrival(at), Complete: v.Complete, Mark: e.Name, Mirrored: true})
 		}
 	case events.RestorePointsDropped:
 		dropped := slices.DeleteFunc(slices.Clone(e.Points), v.spare)

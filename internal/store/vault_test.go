@@ -184,13 +184,55 @@ func TestForgedTimesDoNotDateAPoint(t *testing.T) {
 		for _, m := range o.j.messages[had:] {
 			m.(*events.Batch).End.Time = forged
 		}
-		o.must(w.v.Vault().Apply(o.j.messages[had:], 1, from, to))
+		o.must(w.v.Vault().Apply(o.j.messages[had:], 1, from, to, Dating{}))
 		w.pass(1, true)
 		points := w.v.Vault().List()
 		if len(points) != 3 || slices.ContainsFunc(points[1:], func(p VaultPoint) bool { return p.Time < from || p.Time > to }) {
 			t.Errorf("time %d: %+v", forged, points)
 		}
 	}
+}
+
+func TestPointsAreCompleteUntilTheTimeOfTheirData(t *testing.T) {
+	const ahead, arrival = 100, 9000 // the primary's clock, and this node's when a pause ends
+	o := ownerOfClone(t)
+	w := withVault(o, vfs.OS(), 100*time.Hour, func() {})
+	demand := func(what string, want ...events.Instant) {
+		t.Helper()
+		var got []events.Instant
+		for _, p := range w.v.Vault().List() {
+			got = append(got, p.Complete)
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("%s: complete until %v, want %v", what, got, want)
+		}
+	}
+	apply := func(at events.Instant, dating Dating, log func()) {
+		had := len(o.j.messages)
+		log()
+		for _, m := range o.j.messages[had:] {
+			m.(*events.Batch).End.Time = at + ahead
+		}
+		o.must(w.v.Vault().Apply(o.j.messages[had:], 1, arrival, arrival, dating))
+	}
+	write := func() { o.write(fillBlocks(1, 0, 1, 1)) }
+
+	w.v.Vault().Confirm(Dating{})
+	demand("the primary was never heard", 0)
+	w.v.Vault().Confirm(Dating{Head: w.v.Applied().Position, Heard: 1000})
+	demand("paused", 1000)
+
+	catchingUp := Dating{Head: 1 << 62, Heard: arrival, Offset: -ahead, Measured: true}
+	apply(2000, catchingUp, write)
+	apply(3000, catchingUp, func() { o.log(events.RestorePointSet{Name: "m"}) })
+	apply(4000, catchingUp, write)
+	w.pass(1, true)
+	w.kill()
+	demand("catching up", 2000, 3000, 4000)
+
+	apply(5000, Dating{}, write)
+	w.pass(1, true)
+	demand("without a head", 2000, 3000, 4000, 0)
 }
 
 func TestFloodOfRemovalsAddsBoundedPoints(t *testing.T) {
@@ -307,7 +349,7 @@ func TestForgedJobsLockNoPointAway(t *testing.T) {
 		data, _ := b.Seal(at.Position.Tag(), at, 0, 1)
 		m, err := events.DecodeJournal(data)
 		w.must(err)
-		w.must(w.v.Vault().Apply([]events.JournalMessage{m}, 1, 1, 1))
+		w.must(w.v.Vault().Apply([]events.JournalMessage{m}, 1, 1, 1, Dating{}))
 		return m.Ends().Position
 	}
 	reopens := func() {

@@ -84,7 +84,9 @@ func (m *metrics) collect(ch chan<- prometheus.Metric, f *mirror.Follower) {
 		gauge(m.damaged, float64(last.Bytes))
 		gauge(m.verifiedTime, float64(last.At.UnixMilli())/1000)
 	}
-	gauge(m.seconds, l.Seconds)
+	if !l.Unknown {
+		gauge(m.seconds, l.Seconds)
+	}
 	gauge(m.bytes, float64(l.Bytes))
 	gauge(m.entries, float64(l.Entries))
 	gauge(m.silent, l.SilentFor)

@@ -203,7 +203,7 @@ func (c *Checker) auditBackupAge(st status, row overview.Row, im *image) {
 		if b.Continuous == nil || b.Continuous.ID == "" {
 			continue
 		}
-		if age := b.Continuous.AgeSeconds + row.Lag.Seconds; !c.wasEmpty(path.Dir(im.name), st.asked.Add(-seconds(age)-tolerance)) {
+		if age := b.Continuous.AgeSeconds; !c.wasEmpty(path.Dir(im.name), st.asked.Add(-seconds(age)-tolerance)) {
 			demand(b.Continuous.ID, age)
 		}
 	}

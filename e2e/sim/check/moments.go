@@ -3,6 +3,7 @@ package check
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"tidemark/e2e/sim/model"
@@ -107,8 +108,11 @@ func (c *Checker) momentOfClone(cmd *command, im *image) moment {
 	if i < 0 {
 		return asked.upTo()
 	}
-	if retained := points[i].Time.Time(); retained.After(at) {
-		c.fail(wrongMoment, "%s takes a point of the later time %v", cmd, retained)
+	if retained := points[i].Time.Time(); retained.After(at) && !strings.Contains(cmd.Stderr.String(), "rests on the primary's clock") {
+		c.fail(wrongMoment, "%s takes a point of the later time %v, and does not say so", cmd, retained)
 	}
-	return c.around(points[i].PrimaryTime.Time())
+	if c.world.ClocksMoved() { // the stated time then mixes two clocks
+		return c.around(points[i].PrimaryTime.Time())
+	}
+	return c.around(max(points[i].PrimaryTime, clone.ClonedFrom.Time).Time()) // it must lack nothing up to the stated time
 }

@@ -94,7 +94,7 @@ func backupAges(row overview.Row) (ages []float64) {
 			ages = append(ages, b.AgeSeconds)
 		}
 		if b.Continuous != nil && b.Continuous.ID != "" {
-			ages = append(ages, b.Continuous.AgeSeconds+row.Lag.Seconds)
+			ages = append(ages, b.Continuous.AgeSeconds)
 		}
 	}
 	return ages

@@ -213,6 +213,9 @@ func (c Calendar) latest(now time.Time) time.Time {
 	return time.Unix(from+int64(n), 0).UTC()
 }
 
+// Previous returns the time at which the schedule was due before its latest time up to t.
+func (c Calendar) Previous(t time.Time) time.Time { return c.latest(c.latest(t).Add(-time.Second)) }
+
 // Upcoming returns the due time for which a schedule is to run next. done is the last due time for which it has run. If
 // the result is not after now, the run should start at once. If several due times were missed, only the latest is made
 // up for.

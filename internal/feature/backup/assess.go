@@ -20,6 +20,7 @@ type listing struct {
 	repo     string           // empty until it has read one
 	since    time.Time        // when it first read that
 	from     *repo.Repository // the handle that it was read through
+	arrivals uint64           // of the [Repository], by then
 	calendar schedule.Calendar
 	backups  []good            // oldest first
 	omitted  map[string]string // of the newest backup, as in [repo.Backup].OmittedWhy
@@ -104,6 +105,9 @@ func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.T
 			run := hints.Here("schedule", "run", s.cfg.Directory.String(), p.Name)
 			out.SetError(hints.Errorf("%s: `%s` makes a new one", out.Error, run))
 		}
+	case s.images.needsBackup() && p.BackupOnly && (last.Outdated || s.starved == starvation{plan: p, after: last.ID}):
+		out.Overdue = true
+		out.SetError(s.outdatedError(p))
 	case s.images.needsBackup() && listed.tooOld(p, newest, s.unprotected[p.Name], now):
 		out.Overdue = true
 		out.Error = "no recent backup can be restored"

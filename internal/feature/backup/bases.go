@@ -350,6 +350,10 @@ func (s *shipper) tidy(ctx context.Context, to destination, bases []repo.Backup,
 	}
 
 	for _, base := range superseded(bases, s.isOld, to.lost(), s.opened.inventory().quarantined) {
+		// An older copy of the repository would lack the bases that supersede this one.
+		if err := to.repo.CheckStillHas(ctx, bases[len(bases)-1].ID); err != nil {
+			return err
+		}
 		gone, err := s.removeIfExpired(ctx, to, base)
 		if err != nil {
 			return err

@@ -24,7 +24,7 @@ const (
 	// auditInterval is how often a shipper lists what it has stored, while it ships.
 	auditInterval = time.Hour
 	// headIntervals is how many intervals pass before a segment is followed by a read of its base's head. With intervals
-	// above headIntervalMax only [Repository.watch] looks, or the two would exceed three requests for each.
+	// above headIntervalMax only [Repository.watch] looks, or the two would exceed four requests for each.
 	headIntervals   = 3
 	headIntervalMax = 30 * time.Second
 	// uploadTimeout is what the newest moment's age may exceed two intervals by, before it counts as late.
@@ -67,8 +67,8 @@ func (p Plan) headCheckDue(last, now time.Time) bool {
 	return interval <= headIntervalMax && now.Sub(last).Round(interval) >= headIntervals*interval
 }
 
-// hasPaused reports whether a shipper has stored nothing for so long that a check before its next segment keeps it
-// within three requests for each interval. last is the time of its last segment.
+// hasPaused reports whether a shipper has stored nothing for so long that more checks of its next segment keep it
+// within four requests for each interval. last is the time of its last segment.
 func (p Plan) hasPaused(last, now time.Time) bool {
 	return now.Sub(last).Round(p.interval()) >= headIntervals*p.interval()
 }

@@ -10,7 +10,8 @@
 // Each schedule that makes backups is a [Plan], and has a goroutine with one rule: if there is a newer snapshot than that
 // of its last backup, and a time is due, back that up. It reads its series of backups from the repository before and
 // after, and removes the expired ones. So it remembers nothing that the next owner would need, and the scheduler of
-// snapshots never waits for it. A second goroutine verifies the series.
+// snapshots never waits for it. A second goroutine verifies the series. A plan that takes no snapshots may find only an
+// outdated one. That is stored once, but the run stays due, and the status says so (outdated.go).
 //
 // A status does not trust that rule: it compares the clock with the newest backup that is neither damaged nor gone
 // (assess.go). It reads only memory, which watch.go keeps current.
@@ -31,7 +32,8 @@
 //
 // Whatever was read from a repository holds only for the handle through which it was read, and for those that are
 // [repo.Repository.SameAs] it. An opening that finds another repository wakes all series and shippers, which read theirs
-// again. Damage and verifications are stored at the node, and so are kept for each [repo.Repository.Identity].
+// again. Damage and verifications are stored at the node, and so are kept for each [repo.Repository.Identity]. A
+// clone of a whole disk has the identity of its original, so each disk that arrives is verified again.
 //
 // # When a step fails
 //
@@ -59,7 +61,7 @@
 //
 //	hosts          feature.go
 //	jobs           runner.go create.go restore.go resume.go salvage.go schedules.go series.go plan.go retention.go assess.go verifications.go
-//	               shipper.go bases.go continuous.go cut.go
+//	               outdated.go shipper.go bases.go continuous.go cut.go
 //	repositories   registry.go repositories.go choose.go watch.go damage.go space.go
 //	parts          snapshot.go
 package backup

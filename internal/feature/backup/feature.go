@@ -79,11 +79,10 @@ func (all *Repositories) NewRunner(d *host.Directory) *Runner {
 	})
 }
 
-// Feature returns the host feature that runs backups and restores on the owner's copy. primary is nil at a replica. lag
-// returns a replica's lag in seconds, and is nil at a primary. site returns, by name, the site's schedules that only
-// back up the directory.
+// Feature returns the host feature that runs backups and restores on the owner's copy. One of primary and replica is
+// nil. site returns, by name, the site's schedules that only back up the directory.
 func (r *Runner) Feature(
-	c *host.Copy, primary *Primary, lag func() float64, site func() map[string]events.TreeScheduleSet,
+	c *host.Copy, primary *Primary, replica *Replica, site func() map[string]events.TreeScheduleSet,
 ) host.Feature {
 	handlers := []rpc.Handler{
 		api.BackupCreate.Handle(c.Dir.ID, r.Create),
@@ -95,7 +94,7 @@ func (r *Runner) Feature(
 	}
 	start := func(ctx context.Context) func() {
 		return r.Attach(ctx, Copy{
-			Store: c.Store, Repairs: c.Repairs, Journal: c.Holds, Ages: c.Ages, Primary: primary, Lag: lag, SiteSchedules: site,
+			Store: c.Store, Repairs: c.Repairs, Journal: c.Holds, Ages: c.Ages, Primary: primary, Replica: replica, SiteSchedules: site,
 		})
 	}
 	return host.Feature{Stage: host.Recovered, Handlers: handlers, Describe: r.addStatus, Start: start}
@@ -147,7 +146,7 @@ func Gauges(role events.Role) host.Gauges {
 			if c := b.Continuous; c != nil && c.ID != "" {
 				gauge(moment, c.AgeSeconds, b.Repo, b.Schedule)
 			}
-			if b.ID != "" {
+			if b.ID != "" && !b.AgeUnknown {
 				gauge(age, b.AgeSeconds, b.Repo, b.Schedule)
 			}
 		}

@@ -62,6 +62,7 @@ type moment struct {
 	Position events.Position `json:"position"`
 	Time     events.Instant  `json:"time"` // when the snapshot was taken
 	Due      events.Instant  `json:"due,omitempty"`
+	Outdated bool            `json:"outdated,omitempty"` // see [repo.Scheduled]
 }
 
 // newerThan reports whether the snapshot m is newer than the snapshot old. Within one tag, the position decides. Across

@@ -69,6 +69,12 @@ type Repository struct {
 	gone atomic.Bool
 	// away is set if the last opening has failed for any reason.
 	away atomic.Bool
+	// existed is set once the process knows that there has been a repository at the url.
+	existed atomic.Bool
+	// arrivals counts the disks that have come to the path of a folder, after the first.
+	arrivals atomic.Uint64
+	// automounted is set while a look at the path would mount its disk, or keep that mounted.
+	automounted atomic.Bool
 	// readable is notified when it is no longer gone, and when a command has verified backups, as an operator does after
 	// a repair.
 	readable wait.Signal
@@ -138,9 +144,16 @@ func (r *Repository) open(ctx context.Context) (*repo.Repository, error) {
 	// A success after any other failure wakes nothing. Otherwise, over an unreliable link, each retry that succeeds would
 	// wake the other retries.
 	if wasGone {
+		r.noteArrival(opened)
 		r.readable.Notify()
 	}
 	return opened, nil
+}
+
+func (r *Repository) noteArrival(opened *repo.Repository) {
+	if opened.InFolder() {
+		r.arrivals.Add(1)
+	}
 }
 
 // openCurrent returns the opened repository. It reuses the result of the previous call if neither the node's settings
@@ -214,13 +227,22 @@ func (r *Repository) reopen(ctx context.Context, access *Access) (*repo.Reposito
 		opened, err = repo.Open(ctx, access.Storage, access.OldPassword)
 	}
 	if errors.Is(err, repo.ErrNoRepository) {
-		create := hints.Here("backup", "init", "--repo", r.name)
-		err = hints.Errorf("%w at its url: check that and the mount, or create one with `%s`", err, create)
-	}
-	if err != nil {
+		return nil, r.explainAbsence(access, err)
+	} else if err != nil {
 		return nil, err
 	}
+	r.existed.Store(true)
 	return opened, r.adopt(ctx, access, opened)
+}
+
+// explainAbsence says what to do about storage without a repository. If a folder has had one, its disk is most likely
+// unplugged. A new repository would then lie in the bare mount point, and end the warning, so no command is offered.
+func (r *Repository) explainAbsence(access *Access, err error) error {
+	if _, isFolder := access.Storage.(repo.Removable); isFolder && r.existed.Load() {
+		return fmt.Errorf("%w at its url, but there has been one: mount its disk, or mount a new disk and create a repository on that", err)
+	}
+	create := hints.Here("backup", "init", "--repo", r.name)
+	return hints.Errorf("%w at its url: check that and the mount, or create one with `%s`", err, create)
 }
 
 // adopt makes a new handle the current one. If it is of another repository than the last, adopt replaces what the
@@ -246,6 +268,7 @@ func (r *Repository) adopt(ctx context.Context, access *Access, opened *repo.Rep
 	r.opened = opened
 	r.mu.Unlock()
 	if replaces {
+		r.noteArrival(opened)
 		r.present.replace(began, ids)
 		r.replaced.Notify()
 	}

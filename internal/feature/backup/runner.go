@@ -62,17 +62,23 @@ type Copy struct {
 	Journal Journal
 	Ages    *ages.Counter
 	Primary *Primary // nil at a replica
-	// Lag returns a replica's lag, in seconds. It is nil at a primary.
-	Lag func() float64
+	Replica *Replica // nil at a primary
 	// SiteSchedules returns the schedules of the site that only back up the directory, by name.
 	SiteSchedules func() map[string]events.TreeScheduleSet
 }
 
+// Replica is what a backup must know of a copy that follows a primary.
+type Replica struct {
+	Lag     func() float64       // in seconds
+	Delay   func() time.Duration // the lag that is wanted
+	Primary func() hints.Place
+}
+
 func (c *Copy) lag() float64 {
-	if c.Lag == nil {
+	if c.Replica == nil {
 		return 0
 	}
-	return c.Lag()
+	return c.Replica.Lag()
 }
 
 // Journal is what a shipper needs of the copy's journal; see [host.JournalHolds].
@@ -136,7 +142,7 @@ func (g good) origin() origin {
 func (r *Runner) setLast(repo string, b repo.Backup) {
 	g := good{
 		Repo: repo, Schedule: b.Scheduled.Name, ID: b.ID,
-		Position: b.Position, Time: b.Time, Due: b.Scheduled.Due,
+		Position: b.Position, Time: b.Time, Due: b.Scheduled.Due, Outdated: b.Scheduled.Outdated,
 	}
 	r.last[g.origin()] = g
 }

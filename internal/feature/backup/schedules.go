@@ -97,10 +97,11 @@ func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
 			last.Continuous = shipper.progress.assess(p.interval(), o.end(), repository.lost(), time.Now())
 			stillStarting := shipper.progress.current.IsZero() && !last.Continuous.Late
 			last.Untried = last.Untried || stillStarting
-			// A replica may have reduced its lag since the last upload. The writes that it has caught up on are older than
-			// their arrival here, so the backup is older by that reduction.
-			if last.Continuous.AgeSeconds > 0 {
-				last.Continuous.AgeSeconds += max(0, shipper.progress.lag-o.lag())
+			// A replica's moment is older by its lag. If the replica has caught up since the last upload, the lag of then counts.
+			if c := last.Continuous; c.AgeSeconds > 0 {
+				c.AgeSeconds += max(shipper.progress.lag, o.lag())
+			} else if c.ID != "" {
+				c.AgeSeconds = o.lag()
 			}
 		}
 	}

@@ -55,6 +55,7 @@ type series struct {
 	images    inventory
 	listed    listing
 	verified  verification
+	starved   starvation
 
 	// Used only by the goroutine, and by its job while it waits for that.
 	calendar   schedule.Calendar
@@ -224,6 +225,10 @@ func (s *series) tick(p Plan, tried goal) (_ <-chan time.Time, due bool) {
 	if s.awaits(p, next) || s.goalOf(p) != tried {
 		return time.After(snapshotInterval), true
 	}
+	// At the next time of the calendar, the data that the run has may become outdated.
+	if s.calendarOf == p.Settings {
+		return time.After(min(clockInterval, time.Until(s.calendar.Next(time.Now())))), true
+	}
 	return time.After(clockInterval), true
 }
 
@@ -278,6 +283,7 @@ func (s *series) setImages(p Plan, images inventory, now time.Time) {
 // goalOf returns the snapshot that the schedule p should back up now, and the time for which that backup is due. A goal
 // with only the plan means that there is nothing to back up. A due backup waits until there is a newer snapshot than
 // the last backup's, because a second backup of the same snapshot would push another backup out of the retention.
+// A newer snapshot that is outdated is backed up, but the run stays due.
 func (s *series) goalOf(p Plan) goal {
 	var due events.Instant
 	if p.BackupOnly {
@@ -291,11 +297,17 @@ func (s *series) goalOf(p Plan) goal {
 	s.mu.Lock()
 	last := s.lastOf(p)
 	s.mu.Unlock()
+	isNew := newest.Position != 0 && newest.newerThan(last.moment)
+	if p.BackupOnly && isNew {
+		newest.Outdated = s.checkOutdated(p, due, newest, last)
+	} else if p.BackupOnly && last.ID != "" {
+		s.checkOutdated(p, due, last.moment, last)
+	}
 	switch {
 	case newest.Position == 0 && len(s.opened.Store.Images()) > 0:
 		// There are images, but no snapshot. If a backup is due, this goal makes its attempt fail and report that.
 		return goal{plan: p, Due: due}
-	case newest.Position == 0 || !newest.newerThan(last.moment):
+	case !isNew:
 		return goal{plan: p}
 	}
 	newest.Due = cmp.Or(due, newest.Due)
@@ -315,6 +327,7 @@ func (s *series) attempt(ctx context.Context, p Plan) (goal, error) {
 	err := cmp.Or(missing, s.useCalendar(p))
 	if err == nil {
 		s.setLate()
+		s.expectRepository(repository, p)
 		all, err = s.read(ctx, repository, p)
 	}
 	// Until the repository has been read, any snapshot up to s.unsure is kept, because it may be the base of the next
@@ -349,6 +362,15 @@ func (s *series) attempt(ctx context.Context, p Plan) (goal, error) {
 		err = fmt.Errorf("%w: %w", errRemoval, repository.explain(unremoved))
 	}
 	return g, err
+}
+
+// expectRepository tells the repository that it has existed, if the schedule remembers a backup there.
+func (s *series) expectRepository(repository *Repository, p Plan) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.lastOf(p).ID != "" {
+		repository.existed.Store(true)
+	}
 }
 
 // setLate sets the time from which the attempt that begins now is overdue.
@@ -401,6 +423,7 @@ func (s *series) read(ctx context.Context, repository *Repository, p Plan) ([]re
 	}
 	s.listed = s.listed.update(p.repo(), s.calendar, all, began)
 	s.listed.from = from
+	s.listed.arrivals = repository.arrivals.Load()
 	delete(s.last, origin{Schedule: p.Name})
 	if len(all) > 0 {
 		s.setLast(p.repo(), all[len(all)-1])
@@ -443,7 +466,10 @@ func (s *series) tryBackUp(ctx context.Context, repository *Repository, p Plan, 
 		return g, s.noSnapshotError()
 	}
 
-	scheduled := repo.Scheduled{Name: p.Name, Series: s.seriesOf(s.opened, p), Number: 1, Due: g.Due}
+	scheduled := repo.Scheduled{Name: p.Name, Series: s.seriesOf(s.opened, p), Number: 1, Due: g.Due, Outdated: g.Outdated}
+	if g.Outdated { // the retention counts it at the time of its data, and the next owner finds the run due
+		scheduled.Due = g.Time
+	}
 	scheduled.Claim = claimOf(s.opened.Store.Tags(), g.Position).Chain
 	if len(all) > 0 {
 		scheduled.Number += all[len(all)-1].Scheduled.Number
@@ -480,6 +506,11 @@ func (s *series) removeExpired(ctx context.Context, repository *Repository, p Pl
 	opened, err := repository.openSame(ctx, s.listed.from) // only this goroutine changes the listing
 	if err != nil {
 		return err
+	}
+	if len(ids) > 0 { // an older copy of the repository would lack the backups that make these expire
+		if err := opened.CheckStillHas(ctx, all[len(all)-1].ID); err != nil {
+			return err
+		}
 	}
 	s.unpruned = true
 	lastOf := lastBackupOf(s.cfg.Directory, all, ids)

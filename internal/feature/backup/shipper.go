@@ -304,13 +304,34 @@ func (s *shipper) giveUpBranch(ctx context.Context) error {
 	return err
 }
 
-// checkParent fails if the repository lacks the moment to which the next segment would be appended. Only this tells
-// some copies from their original. A bucket charges for the request, so it is asked only after a failure or a pause.
-func (s *shipper) checkParent(ctx context.Context, b *branch, now time.Time) error {
-	if !b.to.repo.InFolder() && !s.failed && !s.plan.hasPaused(s.stored, now) {
-		return nil
+// appendSegment stores a segment after the tip of b, and makes it the tip. It fails with [errParentLost] if the repository lacks
+// what the segment builds on. Only that tells an older copy of the repository from its original.
+func (s *shipper) appendSegment(ctx context.Context, b *branch, head repo.Backup, changes []repo.Change, now time.Time) error {
+	// A bucket charges for requests, so it gets more than one check only after a failure or a pause.
+	thorough := b.to.repo.InFolder() || s.failed || s.plan.hasPaused(s.stored, now)
+	if thorough {
+		if err := b.to.repo.CheckTip(ctx, b.tip); err != nil {
+			return parentError(err)
+		}
 	}
-	return b.to.repo.CheckTip(ctx, b.tip)
+	meter, release := s.meter(ctx, b.to)
+	defer release()
+	tip, err := b.to.repo.Append(ctx, b.tip, head, changes, meter)
+	if err == nil {
+		err = parentError(b.to.repo.Confirm(ctx, b.tip, tip, thorough))
+	}
+	b.inDoubt = err != nil
+	if err == nil {
+		b.tip = tip
+	}
+	return err
+}
+
+func parentError(err error) error {
+	if repo.IsLost(err) {
+		return errParentLost
+	}
+	return err
 }
 
 // connect makes s.to the opened repository of the schedule. It sends requests only at the first call, after a failure,
@@ -321,7 +342,7 @@ func (s *shipper) connect(ctx context.Context) error {
 		return err
 	}
 	// The branch stays, in case the disk comes back. Until then, its moment cannot be restored.
-	displaced := s.to.repo != nil && s.to.repo.Displaced(ctx)
+	displaced := s.to.repo != nil && !repository.automounted.Load() && s.to.repo.Displaced(ctx)
 	if displaced {
 		s.update((*progress).forgetMoment)
 	}
@@ -372,16 +393,7 @@ func (s *shipper) ship(ctx context.Context, b *branch, now time.Time) (changed b
 	// inDoubt means that the repository may have a later moment than the tip, which a new segment must supersede.
 	changed = b.inDoubt || !b.tip.Shows(head, changes)
 	if changed {
-		if err := s.checkParent(ctx, b, now); repo.IsLost(err) {
-			return true, errParentLost
-		} else if err != nil {
-			return true, err
-		}
-		meter, release := s.meter(ctx, b.to)
-		defer release()
-		b.tip, err = b.to.repo.Append(ctx, b.tip, head, changes, meter)
-		b.inDoubt = err != nil
-		if b.inDoubt {
+		if err := s.appendSegment(ctx, b, head, changes, now); err != nil {
 			return true, err
 		}
 		b.to.present.noteShipped(now)

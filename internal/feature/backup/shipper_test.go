@@ -124,7 +124,7 @@ func TestRequestsAndBytesOfShipping(t *testing.T) {
 				s.change("large", i%blocks*2*store.BlockSize, store.BlockSize, false)
 			}
 			s.pass(testInterval)
-			if requests, bytes := s.bucket.takeCounts(); requests < 2 || requests > 3 || float64(bytes) > 1.2*float64(blocks*store.BlockSize) {
+			if requests, bytes := s.bucket.takeCounts(); requests < 3 || requests > 4 || float64(bytes) > 1.2*float64(blocks*store.BlockSize) {
 				s.Errorf("%d blocks took %d requests and %d bytes", blocks, requests, bytes)
 			}
 		}
@@ -137,7 +137,7 @@ func TestRequestsAndBytesOfShipping(t *testing.T) {
 		for range intervals {
 			s.shipBlock(0)
 		}
-		if requests, _ := s.bucket.takeCounts(); requests > 3*intervals {
+		if requests, _ := s.bucket.takeCounts(); requests > 4*intervals {
 			s.Errorf("%d requests in %d intervals", requests, intervals)
 		}
 		s.demandCurrent()

@@ -136,8 +136,10 @@ func TestLostBaseIsNamedAndKept(t *testing.T) {
 
 func TestLateSegmentOfARemovedBaseIsNoDamage(t *testing.T) {
 	withBase(t, baseInterval, func(s *shippingSite) {
-		s.must(s.opened.Remove(s.Context(), s.status().ID))
-		if s.shipBlock(0); len(s.bucket.under("segments/")) != 1 || len(s.damagedOf()) > 0 {
+		base := s.status().ID
+		s.shipBlock(0)
+		s.must(s.opened.Remove(s.Context(), base))
+		if s.shipBlock(0); len(s.bucket.under("segments/"+base[len(base)-16:])) != 2 || len(s.damagedOf()) > 0 {
 			s.Error(s.bucket.under(""))
 		}
 	})

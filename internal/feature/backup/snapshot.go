@@ -45,8 +45,8 @@ func groupSnapshots(st *store.Store) iter.Seq[store.SnapshotInfo] {
 
 // collect prepares the backup of a snapshot of the whole directory. The last parameter describes that snapshot. collect
 // adds to head each image that has the snapshot, and returns their contents in the same order. The other images are
-// listed as omitted. A snapshot records no names and no metadata, so the backup gets the current ones. name identifies
-// this copy among all copies.
+// listed as omitted. The images get the names that they had then. A snapshot records no metadata and no features, so
+// the backup gets the current ones. name identifies this copy among all copies.
 func collect(head *repo.Backup, st *store.Store, repairs *repair.Repairer, name string, of store.SnapshotInfo) ([]repo.Content, error) {
 	head.Snapshot = of.Name
 	head.Position = of.Position
@@ -75,8 +75,10 @@ func collect(head *repo.Backup, st *store.Store, repairs *repair.Repairer, name 
 		if err := c.snapshot.CheckContent(); err != nil {
 			return nil, err
 		}
+		names := c.snapshot.ImageNames()
+		slices.Sort(names[1:])
 		head.Images = append(head.Images, repo.Image{
-			Names: namesOf(info), Size: c.snapshot.Size(), ObjectSize: info.ObjectSize,
+			Names: names, Size: c.snapshot.Size(), ObjectSize: info.ObjectSize,
 			Features: info.Features, Metadata: image.Metadata(), Snapshot: c.snapshot.UUID(), UUID: st.Identity().ImageUUID(info.ID),
 		})
 		contents = append(contents, c)

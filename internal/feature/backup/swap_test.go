@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -286,6 +287,90 @@ func TestOlderCopyOfABucketGetsNoOrphan(t *testing.T) {
 			s.demandSound()
 		})
 	}
+}
+
+func TestOlderCopyOfABusyBucketGetsNoGap(t *testing.T) {
+	for requests := range 5 {
+		withBase(t, baseInterval, func(s *shippingSite) {
+			older := s.bucket.exchange(nil)
+			s.bucket.exchange(maps.Clone(older))
+			s.shipBlock(0)
+			s.change("disk", 0, 512, false)
+			s.pass(testInterval/2 + time.Duration(requests)*testDelay + testDelay/2)
+			s.bucket.exchange(older)
+			s.pass(testInterval / 2)
+			s.shipBlock(2)
+			s.demandSound()
+		})
+	}
+}
+
+// The files of a disk return in the folder that they have left, so nothing tells them from a clone's.
+func TestDiskThatReturnsIsVerifiedAgain(t *testing.T) {
+	withDrive(t, func(d drive) {
+		d.setSchedule(24 * time.Hour)
+		d.runner.Wake()
+		d.pass(time.Minute)
+		first := d.runner.LastOf("s").Verified
+		d.must(os.Rename(d.path, d.path+".out"))
+		d.pass(time.Minute)
+		d.must(os.Rename(d.path+".out", d.path))
+		d.pass(time.Minute)
+		second := d.runner.LastOf("s").Verified
+		if d.pass(time.Hour); first == 0 || second <= first || d.runner.LastOf("s").Verified != second {
+			d.Errorf("verified at %d, after its return at %d, and then at %d", first, second, d.runner.LastOf("s").Verified)
+		}
+	})
+}
+
+// automount counts the uses of a folder.
+type automount struct {
+	repo.Storage
+	uses *atomic.Int64
+}
+
+func (automount) Automounted() bool { return true }
+
+func (a automount) Pin(ctx context.Context) (repo.Storage, repo.Place, error) {
+	a.uses.Add(1)
+	pinned, place, err := repo.Pin(ctx, a.Storage)
+	return automount{pinned, a.uses}, place, err
+}
+
+func (a automount) Get(ctx context.Context, name string, limit int) ([]byte, error) {
+	a.uses.Add(1)
+	return a.Storage.Get(ctx, name, limit)
+}
+
+func TestIdleNodeLeavesAnAutomountAlone(t *testing.T) {
+	withDrive(t, func(d drive) {
+		var uses atomic.Int64
+		d.kill()
+		d.storage = automount{d.storage, &uses}
+		d.start()
+		d.pass(time.Minute)
+		uses.Store(0)
+		if d.pass(time.Hour); uses.Load() > 0 {
+			d.Errorf("%d uses in an idle hour", uses.Load())
+		}
+		d.swap()
+		d.shipBlock(0)
+		d.pass(testInterval)
+		d.demandSound()
+	})
+}
+
+func TestUnpluggedDiskIsNotToBeInitialised(t *testing.T) {
+	withDrive(t, func(d drive) {
+		d.startDaily()
+		d.lastDaily()
+		d.kill()
+		d.must(errors.Join(os.Rename(d.path, d.path+".out"), os.Mkdir(d.path, 0o700)))
+		d.start()
+		if last := d.lastDaily(); !last.Overdue || !strings.Contains(last.Error.String(), "mount") || strings.Contains(fmt.Sprint(last.Error, last.Diagnosis), "init") {
+			d.Errorf("%+v", last)
+		}
+	})
 }
 
 // noise is the content of an image.

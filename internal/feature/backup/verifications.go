@@ -102,6 +102,7 @@ func (s *series) runVerifications(ctx context.Context) {
 	v := s.readVerified()[s.name]
 	s.setVerified(v)
 	backoff := wait.Backoff{First: retryIntervalMin, Max: retryIntervalMax}
+	var seen listing
 	for ctx.Err() == nil {
 		relisted := s.relisted.Watch() // also after each change of the plan
 		p, _ := s.opened.plan(s.name)
@@ -110,8 +111,17 @@ func (s *series) runVerifications(ctx context.Context) {
 		hasBase := shipper != nil && shipper.progress.base != ""
 		hasBackups := s.listed.repo == p.repo() && (len(s.listed.backups) > 0 || hasBase)
 		v = v.about(s.listed.identity())
+		// A disk that has arrived may be a clone of the one that was verified.
+		swapped := seen.from != nil && s.listed.arrivals != seen.arrivals && v.Ended != 0
+		if swapped {
+			v.Ended = 0
+		}
+		seen = s.listed
 		s.verified = v
 		s.mu.Unlock()
+		if swapped {
+			s.saveVerified(v)
+		}
 		wanted := p.verifyInterval() > 0 && hasBackups
 		readable := s.cfg.Repositories.watchReadable(p.repo())
 

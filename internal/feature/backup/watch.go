@@ -25,8 +25,14 @@ const (
 // often while damage is known, so that the warning ends soon after a repair, and as soon as a disk is swapped.
 // Each service of a process calls it.
 func (r *Repository) watch(ctx context.Context) {
-	place := r.locate(ctx)
+	var place repo.Place
+	if !r.checkAutomounted() {
+		place = r.locate(ctx)
+	}
 	for wait.Sleep(ctx, damageInterval) {
+		if r.checkAutomounted() && !r.gone.Load() { // the disk must be left idle, or it is never unmounted
+			continue
+		}
 		before := place
 		place = r.locate(ctx)
 		if r.present.takeRefresh(time.Now()) || len(r.unrestorable()) > 0 || place != before {
@@ -41,6 +47,17 @@ func (r *Repository) watch(ctx context.Context) {
 			r.replaced.Notify()
 		}
 	}
+}
+
+// checkAutomounted updates r.automounted, and returns it. It does not touch the path.
+func (r *Repository) checkAutomounted() bool {
+	var automounted bool
+	if access, err := r.readAccess(); err == nil {
+		folder, ok := access.Storage.(repo.Removable)
+		automounted = ok && folder.Automounted()
+	}
+	r.automounted.Store(automounted)
+	return automounted
 }
 
 // locate returns which disk is at the repository's path, or zero if that is unknown. It sends no request to a bucket.

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/host/ages"
+	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 )
 
@@ -63,7 +65,8 @@ func chooseByTime(all []candidate) int {
 }
 
 // positionAt returns the position of the last change up to a time. If the journal's timestamps jump backwards around
-// that time, several positions may fit. note then explains that to the user, and names the other positions.
+// that time, several positions may fit. note then explains that to the user, and names the other positions. It
+// also says if the time lies among changes that may have been lost.
 func (hm *Manager) positionAt(ctx context.Context, when events.Instant) (_ events.Position, note string, _ error) {
 	if err := hm.copy.Applier.Sync(ctx); err != nil { // some acknowledged writes may not be in the journal's stream yet
 		return 0, "", err
@@ -99,7 +102,25 @@ func (hm *Manager) positionAt(ctx context.Context, when events.Instant) (_ event
 			note += fmt.Sprintf("; that time also fits --at %v", c.Position)
 		}
 	}
+	if loss := lossNote(hm.copy.Store.Tags(), all[chosen].Mark, when); loss != "" {
+		note = strings.TrimPrefix(note+"; "+loss, "; ")
+	}
 	return all[chosen].Position, note, nil
+}
+
+// lossNote returns a warning if last, the last message up to the time when, is followed by a claim that may have lost
+// changes. Some of those may be from before that time. Otherwise it returns "".
+func lossNote(tags []events.TagClaimed, last events.Mark, when events.Instant) string {
+	claim, lost := store.LossAfter(tags, last.Position)
+	if !lost || claim.Predecessor.Position != last.Position || when <= last.Time {
+		return ""
+	}
+	cause := "a loss in its journal"
+	if claim.Reason == events.TagForced {
+		cause = "a forced promotion"
+	}
+	return fmt.Sprintf("%v may lack the changes after %s, because %s has followed it", last.Position,
+		last.Time.Time().UTC().Format(time.RFC3339Nano), cause)
 }
 
 // candidateIn finds the last message up to a time within s, a stretch of the journal between backward jumps of its

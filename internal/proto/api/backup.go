@@ -119,8 +119,8 @@ type ContinuousBackup struct {
 	// ID is empty if none is known.
 	ID       string          `json:"id,omitempty"`
 	Position events.Position `json:"position,omitempty"`
-	// AgeSeconds is how long ago this copy was last known to equal that moment. It is zero while it does. A replica adds
-	// the lag that it has made up since.
+	// AgeSeconds is how long ago the primary was last known to equal that moment. It is zero while it does. So at a
+	// replica it includes the lag, except in release 0.6.0.
 	AgeSeconds float64 `json:"age_seconds"`
 	// Late is set while the interval is not kept. Error says why, or else what else fails.
 	Late  bool       `json:"late,omitempty"`

@@ -33,7 +33,8 @@ type PointInTime struct {
 type ResolvedPoint struct {
 	Time     events.Instant  `json:"time"`
 	Position events.Position `json:"position"`
-	// ClockNote is set by [PastFind] if the journal passes the requested time more than once.
+	// ClockNote is set by [PastFind] if the journal passes the requested time more than once, or may have lost changes
+	// from before that time.
 	ClockNote string `json:"clock_note,omitempty"`
 }
 

@@ -350,6 +350,8 @@ type Lag struct {
 	Capped bool `json:"capped,omitempty"`
 	// LinkFull is set while they need over a second of this directory's share of a full link without a cap.
 	LinkFull bool `json:"link_full,omitempty"`
+	// Unknown is set if the zeroes above mean nothing, because the copy is not open or has not heard its primary yet.
+	Unknown bool `json:"lag_unknown,omitempty"`
 }
 
 // SilenceGrace is how long the primary may be silent before a [Lag] reports it. The primary reports every second, and

@@ -47,12 +47,14 @@ type RetainedPoint struct {
 	VaultID
 	Position events.Position `json:"position"`
 	// Time is when this site had the state, by its own clock. It is missing for a mark that is older than the vault.
+	// CompleteUntil is the time of its data, by that clock: it has every change up to then. It is missing if unknown.
 	// PrimaryTime is what the primary has written into the journal, which proves nothing.
-	Time        events.Instant `json:"time,omitzero"`
-	PrimaryTime events.Instant `json:"primary_time"`
-	Mark        string         `json:"mark,omitempty"`
-	Images      int            `json:"images"`
-	Snapshots   int            `json:"snapshots"`
+	CompleteUntil events.Instant `json:"complete_until,omitzero"`
+	Time          events.Instant `json:"time,omitzero"`
+	PrimaryTime   events.Instant `json:"primary_time"`
+	Mark          string         `json:"mark,omitempty"`
+	Images        int            `json:"images"`
+	Snapshots     int            `json:"snapshots"`
 	// Restoring is set if the primary was in the middle of a restore, so that no guest has ever had this state.
 	Restoring bool `json:"restoring,omitempty"`
 	// LastWith names some of the images and snapshots that the vault's next point, or its present, lacks. LastWithCount

@@ -214,10 +214,12 @@ func TestLostSiteIsNoReplicaUntilTheFailback(t *testing.T) {
 }
 
 func TestContinuousBackupIsNoNewerThanItsReplica(t *testing.T) {
-	row := Row{contents: &api.Contents{Images: 1}, Backups: []api.LastBackup{{Continuous: &api.ContinuousBackup{ID: "moment", AgeSeconds: 5}}}}
-	row.Lag.Seconds = 3600
-	if got := row.Protection(time.Now()).Backup; got.OldestSeconds != 3605 {
-		t.Errorf("%+v", got)
+	for stated, want := range map[float64]float64{3605: 3605, 5: 3600} { // release 0.6.0 states the age without the lag
+		row := Row{contents: &api.Contents{Images: 1}, Backups: []api.LastBackup{{Continuous: &api.ContinuousBackup{ID: "moment", AgeSeconds: stated}}}}
+		row.Lag.Seconds = 3600
+		if got := row.Protection(time.Now()).Backup; got.OldestSeconds != want {
+			t.Errorf("%v s: %+v", stated, got)
+		}
 	}
 }
 

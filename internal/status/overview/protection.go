@@ -92,7 +92,7 @@ func (row Row) Protection(now time.Time) api.Protection {
 	}
 	cannotTakeOver := row.Unpromotable || row.State == SplitBrain
 	replicasKnown := contents != nil || cannotTakeOver || len(row.Replicas) > 0
-	if replicasKnown {
+	if replicasKnown && (cannotTakeOver || !row.Lag.Unknown) {
 		p.Replica = row.coverage(row.replicaAges()...)
 	}
 
@@ -113,7 +113,7 @@ func (row Row) Protection(now time.Time) api.Protection {
 	unknown := row.Replaced != nil // a replaced primary does not report its backups
 	for _, b := range row.Backups {
 		if c := b.Continuous; c != nil && c.ID != "" {
-			ages = append(ages, c.AgeSeconds+row.Lag.Seconds) // a backup made at a replica is older by the replica's lag
+			ages = append(ages, max(c.AgeSeconds, row.Lag.Seconds)) // a replica of release 0.6.0 leaves its lag out
 		}
 		if b.AgeUnknown {
 			unknown = true

@@ -26,6 +26,9 @@ func Entries(n uint64) string {
 
 // LagText formats a copy's lag.
 func LagText(l api.Lag) string {
+	if l.Unknown {
+		return "unknown"
+	}
 	if l.Entries == 0 {
 		return "0"
 	}

@@ -308,8 +308,16 @@ func (s *State) replicaCells(replica api.Replica, copies []overview.Copy, here s
 	return []Cell{name, state, text(positionText(position)), lagCell(replica.Lag)}
 }
 
+func lagText(l api.Lag) string {
+	if l.Unknown {
+		return "unknown"
+	}
+	return quantity.Spaced(l.Seconds)
+}
+
 func lagCell(l api.Lag) Cell {
-	c := text(quantity.Spaced(max(l.Seconds, l.SilentFor)))
+	l.Seconds = max(l.Seconds, l.SilentFor)
+	c := text(lagText(l))
 	if l.Entries > 0 {
 		c.More = size(l.Bytes)
 	}

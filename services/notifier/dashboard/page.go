@@ -251,7 +251,7 @@ func (s *State) directoryRow(r *row) DirectoryRow {
 		Images:   none,
 		Space:    measured(used.UsedBytes),
 		Journal:  measured(used.JournalBytes),
-		Lag:      quantity.Spaced(r.lag().Seconds),
+		Lag:      lagText(r.lag()),
 		Backlog:  size(r.lag().Bytes),
 		Snapshot: coverageText(r.protection.Snapshot),
 		Backup:   coverageText(r.protection.Backup),

@@ -149,7 +149,7 @@ func createClone(
 		return d, err
 	}
 	fromHistory := vault.Number == 0
-	// Missing changes do not matter for a vault, whose points need not be the last change before the time anyway.
+	// A vault's point need not be the last change before the time. It has the time of its data instead.
 	if notReceived != nil && fromHistory {
 		return d, notReceived
 	}

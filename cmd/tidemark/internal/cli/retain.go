@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -35,10 +36,13 @@ func newMirrorRetained(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "retained POOL/DIR", Short: "List the past states that a replica keeps by itself", Args: takes(1, 1),
 		Long: `Lists the points that this site has kept because of 'tidemark mirror set --retain',
-oldest first. 'tidemark clone --at' takes the position, time or mark of any of them.
+oldest first. 'tidemark clone --at' takes the position or mark of any of them. For a time,
+it takes the last point that this site had RECEIVED by then.
 
-TIME is from this site's clock. LAST WITH names the images and snapshots that were removed
-after the point. EXPIRES IN counts only the time during which the node runs.`,
+COMPLETE UNTIL is the time of a point's data: it has every change up to then. That is
+earlier than RECEIVED if the replica was paused, delayed or lagging. Both are by this
+site's clock. LAST WITH names the images and snapshots that were removed after the point.
+EXPIRES IN counts only the time during which the node runs.`,
 		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
 			d, err := s.Resolve(ctx, name)
 			if err != nil {
@@ -65,11 +69,15 @@ const namesShownMax = 4
 // retainedRows prints the table of `mirror retained`, with a row for each past state that a replica keeps in its vault.
 // The column LAST WITH names the images and snapshots that were removed after that state.
 func retainedRows(t *term.Table, points []api.RetainedPoint) {
-	t.Row("POSITION", "TIME", "MARK", "IMAGES", "SNAPSHOTS", "NODE", "EXPIRES IN", "LAST WITH")
+	t.Row("POSITION", "RECEIVED", "MARK", "IMAGES", "SNAPSHOTS", "NODE", "COMPLETE UNTIL", "EXPIRES IN", "LAST WITH")
 	for _, p := range points {
 		var when, expires string
 		if p.Time != 0 {
 			when = exactTime(p.Time)
+		}
+		complete := "unknown"
+		if p.CompleteUntil != 0 {
+			complete = p.CompleteUntil.Time().Format(time.RFC3339)
 		}
 		if p.ExpiresIn != nil {
 			expires = quantity.Seconds(math.Ceil(*p.ExpiresIn))
@@ -81,7 +89,7 @@ func retainedRows(t *term.Table, points []api.RetainedPoint) {
 		if p.Restoring {
 			when += " (during a restore)"
 		}
-		t.Row(p.Position, when, p.Mark, p.Images, p.Snapshots, p.Node, expires, gone)
+		t.Row(p.Position, when, p.Mark, p.Images, p.Snapshots, p.Node, complete, expires, gone)
 	}
 }
 

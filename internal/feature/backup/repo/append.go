@@ -119,7 +119,26 @@ func (r *Repository) Append(ctx context.Context, tip Tip, head Backup, changes [
 	if _, err := r.put(ctx, next.name(), text); err != nil {
 		return tip, err
 	}
-	return newTip(tip.Base, next, x, description(head)), nil
+	stored := newTip(tip.Base, next, x, description(head))
+	stored.packs = lists.Map(packs, func(name string) string { return p.prefix + name })
+	return stored, nil
+}
+
+// Confirm checks that the repository has the parent of tip, a segment that Append has just stored. With packs, it also
+// looks for the segment's first pack. If an older copy has replaced the repository, one may be missing. Confirm then
+// deletes the segment, which would follow a gap, and returns an error that [IsLost] matches.
+func (r *Repository) Confirm(ctx context.Context, parent, tip Tip, packs bool) error {
+	err := r.CheckTip(ctx, parent)
+	if err == nil && packs && len(tip.packs) > 0 {
+		err = r.checkExists(ctx, tip.packs[0])
+	}
+	if !IsLost(err) {
+		return err
+	}
+	if err := r.storage.Delete(ctx, tip.at.name()); err != nil { // first, so that no index lacks its packs
+		return err
+	}
+	return cmp.Or(r.deleteAll(ctx, tip.packs), err)
 }
 
 // packer stores the packs of a segment.

@@ -46,7 +46,7 @@ func TestNewSegmentsSurviveEveryStepOfAPrune(t *testing.T) {
 		reset := n.save()
 		for steps, more := 0, true; more; steps++ {
 			reset()
-			prune := startActor(pruner, func(string, string) bool { return true }, func() error { return pruner.pruneSegments(t.Context(), nil) })
+			prune := startActor(pruner, func(string, string) bool { return true }, func() error { return pruning{Repository: pruner.Repository}.pruneSegments(t.Context(), nil) })
 			more = prune.step(steps)
 			tip, err := n.overwrite(n.newBase(), nil)
 			prune.step(-1)

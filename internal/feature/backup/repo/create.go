@@ -106,7 +106,7 @@ func (c *creation) storeAll(ctx context.Context) error {
 		return err
 	}
 	// From here on, that head marks the repository in which the backup belongs.
-	if err := c.checkCurrent(ctx); err != nil {
+	if err := c.checkSameKey(ctx); err != nil {
 		return err
 	}
 	if err := c.readAvoided(ctx); err != nil {

@@ -11,6 +11,7 @@
 //	discarded/ID            says that the backup's heads no longer count; never deleted
 //	removed/RUN             says that a base was removed, so its segments may be deleted; never deleted
 //	pruning/NAME            an announcement: the chunks that a prune is about to delete
+//	pruning/begun-NAME      the marker of a prune that is under way
 //	damaged/NAME            the chunks that a reader has found damaged or archived
 //	findings/ID.NAME        says that the backup cannot be restored whole
 //	segments/RUN-NUMBER-... the index of a segment; RUN is that of its base
@@ -53,6 +54,9 @@
 // changes another disk. A bucket has no place, and requests cost money. There, a backup checks the key after its first
 // head, and looks for that head after its commit; if either is gone, it takes back what it has stored. Segments under
 // another key are ignored, and pruned.
+//
+// An older copy of the repository has the same key, and may have the same place. So a segment is taken back unless its
+// parent is there afterwards, and a prune looks for its marker before each delete.
 //
 // # When a step fails
 //

@@ -63,7 +63,7 @@ func TestPruneAndBackupStalledAtEveryStep(t *testing.T) {
 		n := newNode(t)
 		writer, pruner := openNode(n.memory), openNode(n.memory)
 		n.must(n.Remove(t.Context(), n.backUp(newSnapshot("a")).ID))
-		n.must(n.pruneLists(t.Context(), nil))
+		n.must(pruning{Repository: n.Repository}.pruneLists(t.Context(), nil))
 		contested := chunkName(n.under(chunksFolder)[0])
 		stalls, reset, s := meets(contested), n.save(), newSnapshot("a")
 		orders, reused := 0, 0
@@ -79,7 +79,7 @@ func TestPruneAndBackupStalledAtEveryStep(t *testing.T) {
 				return err
 			})
 			prune := startActor(pruner, stalls, func() error {
-				_, err := pruner.prunePass(t.Context(), pass{contested.shard(), shards}, nil)
+				_, err := pruning{Repository: pruner.Repository}.prunePass(t.Context(), pass{contested.shard(), shards}, nil)
 				return err
 			})
 			moreI, moreJ, moreK = prune.step(i), backup.step(j), prune.step(k)

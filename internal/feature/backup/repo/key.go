@@ -5,7 +5,9 @@ import (
 	"cmp"
 	"context"
 	"crypto/hkdf"
+	"crypto/hmac"
 	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -143,8 +145,19 @@ func (k key) store(ctx context.Context, s Storage, password string) (string, err
 	if err != nil {
 		return "", err
 	}
-	name := keysFolder + time.Now().UTC().Format(timeLayout) + "-" + randomHex(8)
+	name := keysFolder + time.Now().UTC().Format(timeLayout) + "-" + randomHex(4)
+	name += k.signature(name)
 	return name, s.Put(ctx, name, sealed)
+}
+
+const signatureDigits = 8
+
+// signature returns the end of the name of a key's object, given the rest. A process that has the key thereby recognises
+// it under a password that the process does not know.
+func (k key) signature(stem string) string {
+	mac := hmac.New(sha256.New, []byte(k.identity.String()))
+	mac.Write([]byte(stem))
+	return hex.EncodeToString(mac.Sum(nil))[:signatureDigits]
 }
 
 // keyNames lists the objects that hold the repository's encrypted key. Their names have the form of a backup's ID, a
@@ -289,16 +302,23 @@ func (r *Repository) unlessReplaced(ctx context.Context, err error) error {
 	if !errors.Is(err, errOtherKey) {
 		return err
 	}
-	return cmp.Or(r.checkCurrent(ctx), err)
+	return cmp.Or(r.checkSameKey(ctx), err)
 }
 
-// checkCurrent fails unless the repository is [Repository.Current].
-func (r *Repository) checkCurrent(ctx context.Context) error {
-	current, err := r.Current(ctx)
-	if err == nil && !current {
-		return fault.New(fault.Busy, "its password has just changed, or %w", ErrReplaced)
+// checkSameKey fails with [ErrReplaced] unless the storage still has the repository's key, under any password.
+func (r *Repository) checkSameKey(ctx context.Context) error {
+	if current, err := r.Current(ctx); current || err != nil {
+		return err
 	}
-	return err
+	found, err := keyNames(ctx, r.storage)
+	signed := func(name string) bool {
+		stem := name[:len(name)-signatureDigits]
+		return name != r.key.name && name == stem+r.key.signature(stem)
+	}
+	if err != nil || slices.ContainsFunc(found, signed) {
+		return err
+	}
+	return fault.New(fault.Busy, "its password has just changed, or %w", ErrReplaced) // release 0.6.0 signs no name
 }
 
 // ChangePassword stores the repository's key under a new password, and then deletes the key's earlier copies. A

@@ -29,6 +29,8 @@ type Place struct {
 type Removable interface {
 	// Pin returns the present place, and storage whose calls fail while another one is there. They then change no object.
 	Pin(ctx context.Context) (Storage, Place, error)
+	// Automounted reports whether any use of the path mounts its disk, and keeps that mounted. It does not use the path.
+	Automounted() bool
 }
 
 // Pin is [Removable].Pin for any storage. It sends no request to a bucket.
@@ -57,4 +59,13 @@ func (r *Repository) InFolder() bool { return r.place != Place{} }
 func (r *Repository) Displaced(ctx context.Context) bool {
 	_, place, err := Pin(ctx, r.storage)
 	return err == nil && place != r.place
+}
+
+// CheckStillHas fails with [ErrReplaced] if the repository lacks a committed backup that was just listed.
+func (r *Repository) CheckStillHas(ctx context.Context, id string) error {
+	err := r.checkExists(ctx, backupsFolder+id)
+	if errors.Is(err, errMissing) {
+		return fault.New(fault.Busy, "backup %s has just been removed, or %w", id, ErrReplaced)
+	}
+	return err
 }

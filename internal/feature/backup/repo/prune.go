@@ -95,7 +95,69 @@ func (r *Repository) DiscardEarlier(ctx context.Context, b Backup) (removed bool
 // Prune deletes the objects that no backup needs, and returns the number of deleted chunks. It keeps the objects of a
 // lost base: a whole backup whose description has vanished while segments still build on it. That backup is usable
 // again if its description is put back.
-func (r *Repository) Prune(ctx context.Context) (deleted int, err error) {
+func (r *Repository) Prune(ctx context.Context) (deleted int, _ error) {
+	for range roundsMax {
+		n, err := r.pruneMarked(ctx)
+		deleted += n
+		if !errors.Is(err, errUnmarked) {
+			return deleted, err
+		}
+	}
+	return deleted, fault.New(fault.Busy, "other prunes keep overtaking this one")
+}
+
+// markerPrefix begins the name of the empty object that a prune stores before it reads anything.
+const markerPrefix = pruningFolder + "begun-"
+
+// errUnmarked means that a prune must begin again: what it has read may be of another copy of the repository.
+var errUnmarked = errors.New("the marker of a prune is gone")
+
+// pruning is a prune that is under way.
+type pruning struct {
+	*Repository
+	marker string // empty if the storage is too full for one
+}
+
+// pruneMarked prunes for as long as its marker exists. An older copy of the repository lacks that, and may have backups
+// that need what the prune has found unused. At its end it deletes the markers that it has found, which killed prunes
+// may have left. A prune that is still running then begins again.
+func (r *Repository) pruneMarked(ctx context.Context) (deleted int, err error) {
+	earlier, err := names(ctx, r.storage, markerPrefix)
+	if err != nil {
+		return 0, err
+	}
+	p := pruning{Repository: r, marker: markerPrefix + randomHex(16)}
+	if err := r.storage.Put(ctx, p.marker, []byte{}); fault.CodeOf(err) == fault.NoSpace {
+		p.marker = ""
+	} else if err != nil {
+		return 0, err
+	} else {
+		defer func() { _ = r.storage.Delete(ctx, p.marker) }() // if it stays, the next prune deletes it
+	}
+	if err := r.checkSameKey(ctx); err != nil {
+		return 0, err
+	}
+	if deleted, err = p.prune(ctx); err != nil {
+		return deleted, err
+	}
+	return deleted, r.deleteAll(ctx, earlier)
+}
+
+// deleteChecked deletes objects, each only after it has seen the marker.
+func (r pruning) deleteChecked(ctx context.Context, names []string) error {
+	return inParallel(ctx, names, func(ctx context.Context, _ int, name string) error {
+		if r.marker != "" {
+			if err := r.checkExists(ctx, r.marker); errors.Is(err, errMissing) {
+				return errUnmarked
+			} else if err != nil {
+				return err
+			}
+		}
+		return r.storage.Delete(ctx, name)
+	})
+}
+
+func (r pruning) prune(ctx context.Context) (deleted int, err error) {
 	lost, err := r.findLostBases(ctx, "")
 	if err != nil {
 		return 0, err
@@ -202,7 +264,7 @@ func (r *Repository) readList(ctx context.Context, n *needed, name, id string) e
 // prunePass deletes the chunks that no backup needs, and returns their number. It handles only the shards (groups of
 // chunks, by hash) that p covers, which bounds its memory. It keeps the chunks of the backups in lost, whose
 // descriptions may yet be put back.
-func (r *Repository) prunePass(ctx context.Context, p pass, lost lostBases) (deleted int, err error) {
+func (r pruning) prunePass(ctx context.Context, p pass, lost lostBases) (deleted int, err error) {
 	n := &needed{pass: p, hashes: keys{}, pending: map[string]bool{}, read: map[string]bool{}}
 	if err := r.readNeeded(ctx, n); err != nil {
 		return 0, err
@@ -242,7 +304,7 @@ func (r *Repository) prunePass(ctx context.Context, p pass, lost lostBases) (del
 // deleteUnused deletes those of the given chunks that are still unused, and returns their number. It first stores an
 // announcement that names the chunks, and then rereads into n which chunks the backups need. So a concurrent backup
 // either sees the announcement and avoids the chunks, or has stored its list in time to protect them.
-func (r *Repository) deleteUnused(ctx context.Context, n *needed, chunks []chunkName) (int, error) {
+func (r pruning) deleteUnused(ctx context.Context, n *needed, chunks []chunkName) (int, error) {
 	announcement, err := r.putRecord(ctx, pruningFolder, chunks)
 	half := len(chunks) / 2
 	if fault.CodeOf(err) == fault.NoSpace && half > 0 { // a shorter announcement may fit
@@ -267,7 +329,7 @@ func (r *Repository) deleteUnused(ctx context.Context, n *needed, chunks []chunk
 			unused = append(unused, string(c))
 		}
 	}
-	if err := r.deleteAll(ctx, unused); err != nil {
+	if err := r.deleteChecked(ctx, unused); err != nil {
 		return 0, err
 	}
 	return len(unused), r.storage.Delete(ctx, announcement)
@@ -277,7 +339,7 @@ func (r *Repository) deleteUnused(ctx context.Context, n *needed, chunks []chunk
 // the findings of damage about them, and their discarded heads. A backup exists as long as it has a head, the object
 // that describes it. A backup stores a head before anything else, so pruneLists lists the heads last, and cannot
 // mistake a new backup for a removed one. It keeps the objects of the backups in lost, whose heads may yet be put back.
-func (r *Repository) pruneLists(ctx context.Context, lost lostBases) error {
+func (r pruning) pruneLists(ctx context.Context, lost lostBases) error {
 	parts, err := names(ctx, r.storage, listsFolder)
 	if err != nil {
 		return err
@@ -307,7 +369,7 @@ func (r *Repository) pruneLists(ctx context.Context, lost lostBases) error {
 		id := findingID(name)
 		return id == "" || h.committed[id]
 	})
-	return r.deleteAll(ctx, slices.Concat(unused, findings, h.discarded))
+	return r.deleteChecked(ctx, slices.Concat(unused, findings, h.discarded))
 }
 
 // pruneRecords deletes the records whose chunks are all gone. A record is a list of chunks: either a prune's
@@ -346,7 +408,7 @@ func (r *Repository) pruneRecords(ctx context.Context) error {
 // build on, has been removed. It keeps the segments of the bases in lost, which have vanished without a removal. A base
 // is committed before its first segment is stored. So pruneSegments lists the backups after the segments, and cannot
 // miss the base of a listed segment.
-func (r *Repository) pruneSegments(ctx context.Context, lost lostBases) error {
+func (r pruning) pruneSegments(ctx context.Context, lost lostBases) error {
 	for _, folder := range []string{segmentsFolder, blocksFolder, TempFolder} {
 		runs := map[string]bool{}
 		if err := r.storage.List(ctx, folder, func(name string) { runs[baseRunOf(name)] = true }); err != nil {
@@ -374,7 +436,7 @@ func (r *Repository) pruneSegments(ctx context.Context, lost lostBases) error {
 				return err
 			}
 			unused = slices.DeleteFunc(unused, func(name string) bool { return baseRunOf(name) != run })
-			if err := r.deleteAll(ctx, unused); err != nil {
+			if err := r.deleteChecked(ctx, unused); err != nil {
 				return err
 			}
 		}

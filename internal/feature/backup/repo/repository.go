@@ -182,6 +182,15 @@ func (r *Repository) get(ctx context.Context, name string, buffer []byte) ([]byt
 	return buffer, nil
 }
 
+// checkExists fails with [errMissing] if there is no such object. Unlike a listing, it costs little in a bucket.
+func (r *Repository) checkExists(ctx context.Context, name string) error {
+	_, err := r.storage.Get(ctx, name, 1)
+	if errors.Is(err, fs.ErrNotExist) {
+		return fault.New(fault.Corrupt, "%s is %w", name, errMissing)
+	}
+	return err
+}
+
 var (
 	errMissing  = errors.New("missing")
 	errDamaged  = errors.New("damaged")

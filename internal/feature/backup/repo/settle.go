@@ -186,11 +186,16 @@ func (c *creation) checkBegunHere(ctx context.Context) error {
 
 // takeBackIfStrayed fails, and deletes the heads h of the backup, if its commit has gone to a bucket that has replaced
 // its own, and cannot restore it. The lack of the first pending head does not prove that, because
-// [Repository.DiscardEarlier] deletes it after a commit.
+// [Repository.DiscardEarlier] deletes it after a commit. The parts of its lists were stored beside that head, so they
+// decide. Only for a backup without parts does the key.
 func (c *creation) takeBackIfStrayed(ctx context.Context, h heads) error {
-	err := c.checkCurrent(ctx)
-	if err == nil {
-		err = c.eachPart(ctx, c.head.Images, func(Image, []entry) error { return nil })
+	hasParts := false
+	err := c.eachPart(ctx, c.head.Images, func(Image, []entry) error {
+		hasParts = true
+		return nil
+	})
+	if err == nil && !hasParts {
+		err = c.checkSameKey(ctx)
 	}
 	if !errors.Is(err, ErrReplaced) && !errors.Is(err, errMissing) {
 		return err

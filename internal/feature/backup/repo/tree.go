@@ -19,7 +19,8 @@ type Tip struct {
 
 	at      segment
 	headIn  uint64
-	newHead bool // only its own index has the head
+	newHead bool     // only its own index has the head
+	packs   []string // the objects with its data; only [Repository.Append] sets them
 }
 
 // TipOf returns the tip that is a base itself.

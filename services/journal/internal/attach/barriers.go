@@ -184,10 +184,10 @@ func (cc *clientConn) intend(e *events.Entry) (events.Event, error) {
 	st := cc.server.cfg.Store
 	switch f := e.Event.(type) {
 	case events.ImageCreated:
-		next := st.NextImageID()
-		keepsID := e.Version != 0 && f.Image >= next && f.Image <= next+ops.ImagesMax // a replay whose ID is still free
+		fresh := st.NewImageID()
+		keepsID := e.Version != 0 && f.Image >= st.NextImageID() && f.Image <= fresh+ops.ImagesMax // a replay whose ID is still free
 		if !keepsID {
-			f.Image = next
+			f.Image = fresh
 		}
 		f.ObjectSize = cmp.Or(f.ObjectSize, store.ObjectSizeDefault)
 		return f, cmp.Or(api.CheckImage(f.Name, f.Size, f.ObjectSize), ops.CheckNewName(st, f.Name))

@@ -439,7 +439,7 @@ func (cc *clientConn) prepareConflictImage(ctx context.Context, id events.ImageI
 	if !reusable {
 		create := func() (events.Event, error) {
 			name := host.ConflictName(target.Name, cfg.Applier.Marks().Logged.Position)
-			created = events.ImageCreated{Image: cfg.Store.NextImageID(), Name: name, Size: target.Size, ObjectSize: target.ObjectSize}
+			created = events.ImageCreated{Image: cfg.Store.NewImageID(), Name: name, Size: target.Size, ObjectSize: target.ObjectSize}
 			cc.begun[id] = created
 			return created, cmp.Or(api.CheckImageSize(target.Size), ops.CheckImageLimit(cfg.Store))
 		}

@@ -120,7 +120,7 @@ func (o *Images) CreateAs(ctx context.Context, r api.ImageCreateRequest, nameFor
 		return err
 	}
 	_, err := o.runner.Run(ctx, Operation{Isolation: Shared, Intend: func() (events.Event, error) {
-		id := o.store.NextImageID()
+		id := o.store.NewImageID()
 		name := nameFor(o.store.Identity().ImageUUID(id))
 		return events.ImageCreated{Image: id, Name: name, Size: r.Size, ObjectSize: r.ObjectSize}, CheckNewName(o.store, name)
 	}})
@@ -138,7 +138,7 @@ func (o *Images) Clone(ctx context.Context, r api.ImageCloneRequest) error {
 		if err != nil {
 			return nil, err
 		}
-		cloned := events.ImageCloned{Image: o.store.NextImageID(), Name: r.NewName, Parent: parent.ID(), Snapshot: snapshot.ID()}
+		cloned := events.ImageCloned{Image: o.store.NewImageID(), Name: r.NewName, Parent: parent.ID(), Snapshot: snapshot.ID()}
 		return cloned, CheckNewName(o.store, r.NewName)
 	})
 }

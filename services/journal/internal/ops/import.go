@@ -235,7 +235,7 @@ type translator struct{ store *store.Store }
 func (t translator) translate(e api.ImportEntry, intent events.Event) (events.Event, error) {
 	switch f := intent.(type) {
 	case events.ImageCreated:
-		f.Image = t.store.NextImageID()
+		f.Image = t.store.NewImageID()
 		return f, errors.Join(api.CheckImage(f.Name, f.Size, f.ObjectSize), CheckImageLimit(t.store))
 	case events.SnapshotsCreated:
 		return t.translateSnapshotsCreated(e, f)
@@ -328,7 +328,7 @@ func translateImageIntent(image *store.Image, name string, intent events.Event) 
 func (t translator) translateSnapshotIntent(image *store.Image, snapshot *store.Snapshot, intent events.Event) (events.Event, error) {
 	switch f := intent.(type) {
 	case events.ImageCloned:
-		f.Image = t.store.NextImageID()
+		f.Image = t.store.NewImageID()
 		f.Parent, f.Snapshot = image.ID(), snapshot.ID()
 		return f, errors.Join(CheckName(f.Name), CheckImageLimit(t.store))
 	case events.SnapshotRemoved:

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/host/followers"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
+	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
 )
 
@@ -102,6 +103,8 @@ func (st *Status) describe() api.Status {
 	s.Owner = s.Primary
 	if own == nil && st.outgoing != nil { // a resync replaces a copy that has failed
 		s.Lag = st.lag(&primary, *st.outgoing, nil, time.Now())
+	} else if own == nil {
+		s.Lag.Unknown = true
 	}
 	st.describeEnd(&s)
 	st.mu.Unlock()
@@ -256,5 +259,25 @@ func (st *Status) lag(h *primaryState, applied events.Mark, tag *events.TagClaim
 	if st.halted() {
 		l.SilentFor = 0
 	}
+	l.Unknown = l.Seconds == 0 && l.Entries == 0 && !h.dated()
 	return l
+}
+
+// Dating returns what the copy knows about the time of its data.
+func (st *Status) Dating() store.Dating {
+	now := time.Now()
+	lag := time.Duration(st.Lag(now).Seconds * float64(time.Second))
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	h := st.Primary.snapshot()
+	if st.blockage.split != nil || !h.dated() { // the head of another history says nothing about this one
+		return store.Dating{}
+	}
+	// The lag also counts from the promotion of a successor, whose writes the source's heads do not show.
+	contact := h.lastContact()
+	d := store.Dating{Head: h.head.Logged.Position, Heard: min(stampOf(contact), events.InstantOf(now.Add(-lag))), Measured: h.seen()}
+	if d.Measured { // each uncertainty makes the data older
+		d.Offset = now.Sub(h.now(now)) - h.lastSeen().Sub(contact) - h.setBack
+	}
+	return d
 }

@@ -124,3 +124,24 @@ func TestPrimaryTime(t *testing.T) {
 		t.Errorf("a minute after it said that it is %s later it is %s later", ahead, got)
 	}
 }
+
+func TestLagIsUnknownUntilAHeadIsDated(t *testing.T) {
+	now := time.Now()
+	applied := events.Mark{Position: events.At(1, 5), Time: events.InstantOf(now.Add(-time.Hour))}
+	for what, c := range map[string]struct {
+		saved   time.Duration // ago; zero: no head was saved
+		unknown bool
+	}{
+		"nothing was heard":      {0, true},
+		"a head was saved":       {time.Second, false},
+		"the clock was set back": {-time.Hour, true},
+	} {
+		h := primaryState{began: now, headAt: now}
+		if c.saved != 0 {
+			h.restore(&events.HeadHeard{Head: applied, At: events.InstantOf(now.Add(-c.saved))}, now)
+		}
+		if got := new(Status).lag(&h, applied, nil, now); got.Seconds != 0 || got.Unknown != c.unknown {
+			t.Errorf("%s: %+v", what, got)
+		}
+	}
+}

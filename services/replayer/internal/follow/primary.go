@@ -614,6 +614,9 @@ func (p *primaryState) headOrigin() string {
 // seen reports whether this follower, and not just an earlier process, has received a head of the primary.
 func (p *primaryState) seen() bool { return p.head != nil && p.head.At != 0 }
 
+// dated reports whether a head of the primary is known, and when it was current.
+func (p *primaryState) dated() bool { return p.head != nil && p.dating != undated }
+
 // headStale reports whether the source's position is unknown because its feed has ended or sent no head yet. A process
 // there may have released the directory, and another may have logged more already.
 func (p *primaryState) headStale() bool {

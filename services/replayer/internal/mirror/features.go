@@ -31,15 +31,20 @@ func (f *Follower) features(own *follow.Copy) host.Features {
 		}
 		return f.Dir.Config.Schedules(f.Dir.Name)
 	}
+	replica := &backup.Replica{
+		Lag:     func() float64 { return f.Status.Lag(time.Now()).Seconds },
+		Delay:   func() time.Duration { return f.Dir.Settings().Delay },
+		Primary: own.PrimaryPlace,
+	}
 	// The nil and false arguments below are those that only a primary sets.
 	return host.Features{
 		own.Ageing(host.Opened, schedules),
 		{Handlers: []rpc.Handler{verify}},
 		{Stage: host.Opened, Run: func(ctx context.Context) error { return f.RunTrash(ctx, own) }},
 		own.History.Feature(host.Opened, images, nil),
-		{Stage: host.Opened, Run: host.Task(func(ctx context.Context) { f.vaults.Follow(ctx, f.Dir, own) })},
+		{Stage: host.Opened, Run: host.Task(func(ctx context.Context) { f.vaults.Follow(ctx, f.Dir, own, f.Status.Dating) })},
 		f.Dir.Scrubs.Lead(own.Copy, false),
-		f.Backups.Feature(own.Copy, nil, func() float64 { return f.Status.Lag(time.Now()).Seconds }, schedules),
+		f.Backups.Feature(own.Copy, nil, replica, schedules),
 	}
 }
 

@@ -11,6 +11,9 @@
 // A few writes reach the vault up to 30 s late. An operation, a listing and the closing of the replica end that wait.
 // If the node crashes during that wait, those writes get the time of its restart.
 //
+// A point has two times by this node's clock. Its arrival selects it, because no primary can forge that. The time up to
+// which it is complete comes from what the replica has heard of the primary ([store.Dating]).
+//
 // A vault is current while it is the newest and this node has the replica's seat. The newest point of a current vault
 // never expires. Any other vault is deleted when it has not been current for the retention. All times are running time
 // of this service, from the monotonic clock.

@@ -48,8 +48,8 @@ var (
 )
 
 // Follow keeps the newest vault of an open replica up to date with the replica's journal, until ctx ends. It does so
-// only while the directory's settings ask for its past to be retained.
-func (m *Manager) Follow(ctx context.Context, dir *follow.Directory, own *follow.Copy) {
+// only while the directory's settings ask for its past to be retained. dating tells the time of the replica's data.
+func (m *Manager) Follow(ctx context.Context, dir *follow.Directory, own *follow.Copy, dating func() store.Dating) {
 	for ctx.Err() == nil {
 		changed := m.settings.Changed()
 		if dir.Settings().Retain <= 0 {
@@ -57,7 +57,7 @@ func (m *Manager) Follow(ctx context.Context, dir *follow.Directory, own *follow
 			continue
 		}
 		retaining, stop := dir.Until(ctx, func(s config.Settings) bool { return s.Retain <= 0 })
-		f := &feeder{manager: m, dir: dir, replica: own.Copy}
+		f := &feeder{manager: m, dir: dir, replica: own.Copy, dating: dating}
 		f.run(retaining, own)
 		stop()
 	}
@@ -68,6 +68,7 @@ type feeder struct {
 	manager *Manager
 	dir     *follow.Directory
 	replica *host.Copy
+	dating  func() store.Dating
 
 	vault *vault // nil if a new one is needed
 	// next is the sequence of the message that continues the mark at. It is zero if it must be searched for.
@@ -109,6 +110,7 @@ func (f *feeder) update(change func(*directory)) { f.manager.update(f.dir.ID, ch
 func (f *feeder) run(ctx context.Context, own *follow.Copy) {
 	f.update(func(d *directory) {
 		d.replica = f.replica
+		d.dating = f.dating
 		d.needed = 0
 		if len(d.vaults) > 0 {
 			f.vault = d.vaults[len(d.vaults)-1]
@@ -619,6 +621,7 @@ func (f *feeder) apply(ctx context.Context, v *vault, step []events.JournalMessa
 	if err != nil {
 		return err
 	}
+	dating := f.dating()
 	err = v.use(func(st *store.Store) error {
 		if err := recordReach(st, end); err != nil {
 			return err
@@ -629,7 +632,7 @@ func (f *feeder) apply(ctx context.Context, v *vault, step []events.JournalMessa
 		for len(step) > 0 {
 			n, from, to := firstArrived(step, f.arrivals, f.since, time.Now())
 			last := sequence - uint64(len(step)-n)
-			if err := st.Vault().Apply(step[:n], last, events.InstantOf(from), events.InstantOf(to)); err != nil {
+			if err := st.Vault().Apply(step[:n], last, events.InstantOf(from), events.InstantOf(to), dating); err != nil {
 				return err
 			}
 			step = step[n:]

@@ -72,8 +72,9 @@ type directory struct {
 	failed    error         // of that tick
 	compacted bool          // compaction has found nothing more to do since then
 
-	replica *host.Copy    // while it is followed
-	awaited chan struct{} // wakes its feeder when a listing waits for the vault
+	replica *host.Copy          // while it is followed
+	dating  func() store.Dating // of that replica
+	awaited chan struct{}       // wakes its feeder when a listing waits for the vault
 	// needed is the position after which the newest vault needs the journal. It is zero until that is known.
 	needed  events.Position
 	active  bool  // the newest vault follows the replica
@@ -92,6 +93,21 @@ func (d *directory) explain(v *vault, err error) error {
 			v.number, v.folder, err)
 	}
 	return fmt.Errorf("vault %d: %w", v.number, err)
+}
+
+// confirm tells the newest vault up to when it is complete, if it has the replica's state. While nothing is written, no
+// entry tells it.
+func (d *directory) confirm() {
+	if d.replica == nil || len(d.vaults) == 0 {
+		return
+	}
+	applied, dating := d.replica.Store.Applied(), d.dating()
+	_ = d.vaults[len(d.vaults)-1].use(func(st *store.Store) error { // the caller's own use reports a failure
+		if st.Applied().Same(applied) {
+			st.Vault().Confirm(dating)
+		}
+		return nil
+	})
 }
 
 // New returns a manager that knows no vault yet.
@@ -222,6 +238,7 @@ func (m *Manager) tick(ctx context.Context, id events.DirectoryID) time.Duration
 		t.Elapsed = 0
 	}
 
+	d.confirm()
 	var failed error
 	for _, v := range slices.Backward(d.vaults) {
 		expired := keep < 0 // a negative retention deletes all vaults
@@ -326,6 +343,8 @@ func (m *Manager) Handlers() []rpc.Handler {
 func (m *Manager) list(ctx context.Context, r api.VaultRequest) (out api.Vaults, _ error) {
 	if r.Vault == 0 {
 		m.settle(ctx, r.Directory)
+		d := m.state(r.Directory)
+		d.confirm()
 	}
 	var all []api.RetainedPoint
 	for _, v := range m.state(r.Directory).vaults {

@@ -174,7 +174,7 @@ func describe(id api.VaultID, p store.VaultPoint, next *store.RestorePoint) api.
 		}
 	}
 	out := api.RetainedPoint{
-		VaultID: id, Position: p.Position, Time: p.Time, PrimaryTime: p.Content.Time, Mark: p.Mark,
+		VaultID: id, Position: p.Position, Time: p.Time, CompleteUntil: p.Complete, PrimaryTime: p.Content.Time, Mark: p.Mark,
 		Images: len(p.Content.Images), Snapshots: len(p.Content.Snapshots),
 		Restoring: slices.ContainsFunc(p.Content.Jobs, store.Job.Restores),
 		LastWith:  gone[:min(len(gone), lastWithMax)], LastWithCount: len(gone),

@@ -4,7 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
+	"strings"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 
 	"tidemark/internal/feature/backup/repo"
@@ -47,4 +50,10 @@ func keepsInodes(dir string) bool {
 		return false
 	}
 	return true
+}
+
+// Automounted implements [repo.Removable].
+func (f *folder) Automounted() bool {
+	triggers, _ := mountinfo.GetMounts(mountinfo.FSTypeFilter("autofs")) // unknown counts as none
+	return slices.ContainsFunc(triggers, func(m *mountinfo.Info) bool { return strings.HasPrefix(f.root+"/", m.Mountpoint+"/") })
 }

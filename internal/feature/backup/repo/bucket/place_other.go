@@ -21,3 +21,6 @@ func placeOf(dir string, _ bool) (repo.Place, error) {
 }
 
 func keepsInodes(string) bool { return true }
+
+// Automounted implements [repo.Removable].
+func (*folder) Automounted() bool { return false }
