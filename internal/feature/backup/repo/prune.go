@@ -1,6 +1,7 @@
 package repo
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -99,6 +100,10 @@ func (r *Repository) Prune(ctx context.Context) (deleted int, _ error) {
 	for range roundsMax {
 		n, err := r.pruneMarked(ctx)
 		deleted += n
+		if fault.CodeOf(err) == fault.NoSpace { // the marker may have taken the last room
+			n, err = pruning{Repository: r}.prune(ctx)
+			deleted += n
+		}
 		if !errors.Is(err, errUnmarked) {
 			return deleted, err
 		}
@@ -127,13 +132,10 @@ func (r *Repository) pruneMarked(ctx context.Context) (deleted int, err error) {
 		return 0, err
 	}
 	p := pruning{Repository: r, marker: markerPrefix + randomHex(16)}
-	if err := r.storage.Put(ctx, p.marker, []byte{}); fault.CodeOf(err) == fault.NoSpace {
-		p.marker = ""
-	} else if err != nil {
+	if err := r.storage.Put(ctx, p.marker, []byte{}); err != nil {
 		return 0, err
-	} else {
-		defer func() { _ = r.storage.Delete(ctx, p.marker) }() // if it stays, the next prune deletes it
 	}
+	defer func() { _ = r.storage.Delete(ctx, p.marker) }() // if it stays, the next prune deletes it
 	if err := r.checkSameKey(ctx); err != nil {
 		return 0, err
 	}
@@ -329,6 +331,7 @@ func (r pruning) deleteUnused(ctx context.Context, n *needed, chunks []chunkName
 			unused = append(unused, string(c))
 		}
 	}
+	r.marker = cmp.Or(r.marker, announcement) // that too was stored before the lists were read
 	if err := r.deleteChecked(ctx, unused); err != nil {
 		return 0, err
 	}
