@@ -16,6 +16,8 @@ const (
 const (
 	// LevelPasses sends and checks passes, and reads another site's journal through its host; see [PairingKeys].
 	LevelPasses Level = 1
+	// LevelDigests compares two sites' copies by the digests of pages. A replica below it verifies view by view.
+	LevelDigests Level = 1
 	// LevelQemuReports takes a gateway's report that the qemus of guests can use its TCP listener.
 	LevelQemuReports Level = 1
 	// LevelCommands takes the commands that an answer quotes as values.

@@ -187,8 +187,8 @@ func (r *rot) planDamage(crashing []*harness.Site) (steps [rotSteps][]func()) {
 	return steps
 }
 
-// revertWithChecksum gives a block its old content and checksum at one copy. A scrub finds that at a master. A replica
-// has no other copy at its site, so there it takes `mirror verify`.
+// revertWithChecksum gives a block its old content and checksum at one copy. A scrub repairs that at a master. Between
+// the sites it only finds it, and the repair takes `mirror verify`.
 func (r *rot) revertWithChecksum(block uint64, old []byte) {
 	c := r.copies[r.random.IntN(len(r.copies))]
 	for _, layer := range c.AwaitStored(block, blockOf(r.load.content(), block)) {
@@ -196,7 +196,12 @@ func (r *rot) revertWithChecksum(block uint64, old []byte) {
 		setChecksum(layer, block, store.ChecksumOf(block, old))
 	}
 	if c.Site == r.west {
-		scrubAll(r.east.Nodes[0], rotDirectory, 0)
+		r.load.paused(func() { // a scrub does not wait long for a replica that lags
+			r.settle()
+			if result := scrubAll(r.east.Nodes[0], rotDirectory, 1); result.DifferingBlocks == 0 || result.DamagedBlocks > 0 {
+				r.t.Fatalf("west has reverted a block, and east's scrub says %+v", result)
+			}
+		})
 		r.west.Must("mirror", "verify", rotDirectory, "--repair")
 	}
 }

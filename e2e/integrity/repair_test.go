@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/wire"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 )
 
 // rotAt changes eight bytes of a block of ClusterImage in a node's file.
@@ -142,4 +143,53 @@ func TestRepairFromReleasedVersion(t *testing.T) {
 		harness.DemandReads(t, s.Dial(harness.ClusterImage), want)
 		s.AwaitIntactLayer(want)
 	}
+}
+
+// East's disk has lost a write together with its checksum. The sites have keys.
+func TestDifferenceOfSitesStopsAMoveUntilItIsSettled(t *testing.T) {
+	tier.Medium(t)
+	t.Parallel()
+	const directory, block, named = harness.ClusterDirectory, 5, "differ in 1 block"
+	east, west, want := guardedPair(t, "", "")
+	east.Terminate()
+	folders, _ := filepath.Glob(filepath.Join(east.Data(), "replicas", "*", "layers")) // the pattern is valid
+	c := &harness.RotCopy{Site: east, Folder: folders[0]}
+	for _, layer := range c.AwaitStored(block, blockOf(want, block)) {
+		layer.SetData(block, harness.TextBlock("older"))
+		setChecksum(layer, block, store.ChecksumOf(block, harness.TextBlock("older")))
+	}
+	east.Start()
+	harness.AwaitLevel(t, east, west, directory)
+	shows := func(s *harness.Site, differs bool) {
+		t.Helper()
+		harness.Await(t, harness.WaitTimeout, s.Name+" shows whether the copies differ", func() error {
+			status := s.Run("status")
+			return harness.Unless(status.Code == 0 && harness.Contains(status.Stdout, named) == differs, "%s", status)
+		})
+	}
+	names := func(s *harness.Site, code int, words ...string) {
+		t.Helper()
+		if r := s.Run(words...); r.Code != code || !harness.Contains(r.Stdout+r.Stderr, named) {
+			t.Fatal(r)
+		}
+	}
+
+	names(east, 1, "scrub", directory, "--wait")
+	shows(west, true)
+	names(west, 1, "failover", directory)
+	east.Must("mirror", "demote", directory)
+	harness.Await(t, harness.WaitTimeout, "the demotion arrives", func() error {
+		status := west.Run("mirror", "status", directory, "-o", "json")
+		return harness.Unless(harness.Contains(status.Stdout, `"demoted": true`), "%s", status)
+	})
+	names(west, 1, "mirror", "promote", directory)
+	east.Must("mirror", "promote", directory)
+	east.Must("mirror", "demote", directory)
+	names(west, 0, "failover", directory, "--force")
+	shows(west, true)
+
+	harness.AwaitLevel(t, west, east, directory)
+	east.Must("scrub", directory, "--wait", "--trust", "west")
+	harness.DemandReads(t, east.Dial(harness.ClusterImage), want)
+	shows(west, false)
 }

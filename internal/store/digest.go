@@ -66,10 +66,9 @@ const (
 // stored block once, however many views show it, and however the layers are merged. It records no damage.
 //
 // A Digester serves one comparison, since it does not notice what a disk does to the blocks that it remembers. It is
-// safe for concurrent use.
+// safe for concurrent use, and serves only replicas below [events.LevelDigests].
 type Digester struct {
-	reader  *Reader
-	waiters *Waiters
+	reader *Reader
 
 	mu            sync.Mutex
 	recent, older map[groupKey]*groupDigests
@@ -109,26 +108,6 @@ func (d *Digester) Digest(v View, index uint64) (ObjectDigest, error) {
 		return ObjectDigest{}, fmt.Errorf("digest of object %d of %v: %w", index, v, err)
 	}
 	return out, nil
-}
-
-// DigestWaiter waits for the digests of an object at an exact version.
-type DigestWaiter struct {
-	*Waiter
-	Object ObjectDigest // once Done is closed, without error
-}
-
-// DigestAt returns a waiter that computes an object's digests as soon as the object has exactly the given version. If
-// the object is past that version, or never gets it, the waiter waits until it is stopped. DigestAt fails with
-// [ErrNotFound] for an unknown image.
-func (d *Digester) DigestAt(image events.ImageID, index uint64, version events.Position) (*DigestWaiter, error) {
-	w := &DigestWaiter{}
-	var err error
-	w.Waiter, err = d.waiters.add(image, index, version, func(l *layer) error {
-		d.reader.core.chain.RLock()
-		defer d.reader.core.chain.RUnlock()
-		return d.digest(l, index, &w.Object)
-	})
-	return w, err
 }
 
 // Forget makes the Digester read the objects with an index again.
@@ -287,22 +266,4 @@ func (r *Reader) ObjectsOf(views []View, from uint64) iter.Seq2[uint64, []int] {
 			}
 		}
 	}
-}
-
-// StoredBytes returns how many stored bytes the views show of their objects with an index, counting each block once. An
-// unknown view shows none.
-func (r *Reader) StoredBytes(views []View, index uint64) (bytes uint64) {
-	counted := map[*layer]BlockSet{}
-	for _, v := range views {
-		_ = r.withView(v, index, func(top *layer) error { // it fails only for a view that shows nothing
-			for _, part := range top.locate(index, top.objects.full.words) {
-				counted[part.layer] = part.blocks.Union(counted[part.layer])
-			}
-			return nil
-		})
-	}
-	for _, blocks := range counted {
-		bytes += uint64(blocks.Count()) * BlockSize
-	}
-	return bytes
 }

@@ -158,7 +158,7 @@ func (st *Store) Reader() *Reader { return st.reader }
 func (st *Store) Waiters() *Waiters { return st.waiters }
 
 // NewDigester returns a Digester that remembers nothing yet.
-func (st *Store) NewDigester() *Digester { return &Digester{reader: st.reader, waiters: st.waiters} }
+func (st *Store) NewDigester() *Digester { return &Digester{reader: st.reader} }
 
 // Integrity returns the part that finds and repairs bad blocks.
 func (st *Store) Integrity() *Integrity { return st.integrity }

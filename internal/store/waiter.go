@@ -49,15 +49,6 @@ type Waiter struct {
 	err  error         // of act
 }
 
-// Done is closed when the object has reached the version and the waiter's action has run.
-func (w *Waiter) Done() <-chan struct{} { return w.done }
-
-// Err returns the error of the waiter's action. Call it after Done is closed.
-func (w *Waiter) Err() error { return w.err }
-
-// Stop cancels the waiter.
-func (w *Waiter) Stop() { w.waiters.drop(w) }
-
 // drop removes a waiter, and reports whether it was still waiting.
 func (ws *Waiters) drop(w *Waiter) bool {
 	ws.mu.Lock()

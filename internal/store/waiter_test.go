@@ -94,9 +94,14 @@ func compareAll(t *testing.T, digester *Digester, follower, source *Store, sampl
 	if passed {
 		t.Fatal("the follower is ahead")
 	}
-	waiters := make([]*DigestWaiter, len(samples))
+	waiters := make([]*Waiter, len(samples))
+	seen := make([]ObjectDigest, len(samples))
 	for i, s := range samples {
-		w, err := digester.DigestAt(s.image, s.index, s.object.Version)
+		w, err := follower.waiters.add(s.image, s.index, s.object.Version, func(l *layer) error {
+			follower.core.chain.RLock()
+			defer follower.core.chain.RUnlock()
+			return digester.digest(l, s.index, &seen[i])
+		})
 		if errors.Is(err, ErrNotFound) {
 			continue // it comes to be later
 		}
@@ -105,7 +110,7 @@ func compareAll(t *testing.T, digester *Digester, follower, source *Store, sampl
 		}
 		waiters[i] = w
 		select {
-		case <-w.Done():
+		case <-w.done:
 		default:
 			waited++
 		}
@@ -119,12 +124,12 @@ func compareAll(t *testing.T, digester *Digester, follower, source *Store, sampl
 		}
 		s := samples[i]
 		select {
-		case <-w.Done():
+		case <-w.done:
 		default:
 			t.Fatalf("%s never had version %v, which the source had between %v and %v", objectName(s.image, s.index), s.object.Version, s.object.AtLeast, s.object.AtMost)
 		}
-		if w.Err() != nil || w.Object.Content != s.object.Content {
-			t.Fatalf("%s in version %v differs: %v", objectName(s.image, s.index), s.object.Version, w.Err())
+		if w.err != nil || seen[i].Content != s.object.Content {
+			t.Fatalf("%s in version %v differs: %v", objectName(s.image, s.index), s.object.Version, w.err)
 		}
 	}
 	<-outline.Done()
@@ -203,9 +208,6 @@ func TestDigesterReadsStoredBlocksOnce(t *testing.T) {
 	}
 	if damage := follower.Integrity().Damaged(); len(damage) > 0 {
 		t.Errorf("recorded: %+v", damage)
-	}
-	if stored := source.Reader().StoredBytes(views, 0); stored != 12*BlockSize {
-		t.Errorf("%d bytes are stored", stored)
 	}
 	good.Forget(0)
 	if again, err := good.Digest(views[1], 0); err != nil || again.Read != 8*BlockSize {

@@ -75,11 +75,11 @@ func (m *metrics) collect(ch chan<- prometheus.Metric, f *mirror.Follower) {
 	l := f.Status.Lag(time.Now())
 	settings := f.Dir.Settings()
 	labels := host.Labels(f.Dir.Name)
-	last := f.Verifier.Last()
+	last := f.Dir.Scrubs.Known.Verification()
 	gauge := func(d *prometheus.Desc, v float64) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
-	if last != nil {
+	if !last.At.IsZero() {
 		gauge(m.mismatches, float64(last.Mismatches))
 		gauge(m.damaged, float64(last.Bytes))
 		gauge(m.verifiedTime, float64(last.At.UnixMilli())/1000)

@@ -11,7 +11,6 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/services/replayer/internal/follow"
-	"tidemark/services/replayer/internal/verify"
 )
 
 // limit sets the rate of west, in bytes per second.
@@ -126,7 +125,7 @@ func (p *party) keepsTo(perSecond float64) {
 func TestVerificationKeepsToItsLimit(t *testing.T) {
 	t.Parallel()
 	const objectSize, least = 64 << 10, 500 * time.Millisecond
-	const size = verify.Concurrency * objectSize
+	const size = 8 * objectSize
 	east, west := newPair(t)
 	east.own("")
 	must(east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size, ObjectSize: objectSize})

@@ -314,9 +314,7 @@ func (s *Service) statuses() []api.ReportedStatus {
 			Paused: settings.Paused, AutoResync: settings.AutoResync, KeepRemoved: settings.KeepRemoved.Seconds(),
 			Retain: max(settings.Retain, 0).Seconds(),
 		}}
-		if last := f.Verifier.Last(); last != nil {
-			all[i].Mismatches = last.Mismatches
-		}
+		all[i].Mismatches = f.Dir.Scrubs.Known.Verification().Mismatches // also while the copy is closed
 	}
 	return all
 }

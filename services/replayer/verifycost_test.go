@@ -154,7 +154,6 @@ func TestVerifyOfUnchangedSnapshotsReadsTheDataOnce(t *testing.T) {
 	m.costs(m.size, m.size) // nothing is remembered from one to the next
 }
 
-// There are more objects than fit into a page of the source's, which ends within a row.
 func TestVerifyReadsOnlyTheBlocksThatSnapshotsChange(t *testing.T) {
 	t.Parallel()
 	m := newMetered(t, 2<<20, 64<<10)

@@ -225,8 +225,14 @@ func TestVerifyRequestsMeetABadBlock(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if content, err := src.FetchBlocks(t.Context(), api.VerifyContentRequest{VerifyObjectRequest: object, Blocks: []uint64{1, 0, 0, 0}}); err == nil {
-		t.Errorf("it sends %.5s", content.Data)
+	parts, err := api.VerifyContent.Open(api.ToHost(src.Link.Bulk.Conn(), src.Directory),
+		api.VerifyContentRequest{VerifyObjectRequest: object, Blocks: []uint64{1, 0, 0, 0}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer parts.Close()
+	if content, err := parts.Next(t.Context()); err == nil {
+		t.Errorf("it sends %d bytes", len(content))
 	}
 }
 

@@ -19,14 +19,16 @@
 //     round, in which the copies that have finished that round do nothing.
 //   - A request that names a trusted copy replaces any running scrub, and its trust ends with its job.
 //   - A site with unproven blocks scrubs after each scrub that has repaired blocks at one of its sources.
+//   - A difference with another site is not part of the history. Each copy stores it in the file "differences", and the
+//     owner shares it with its standbys and with that site. Only a comparison of all blocks ends it, at either site.
 //   - A [Node] leads one automatic job at a time, and reads for one at a time. A pass waits for no other turn while it
 //     holds one, so nodes cannot block each other.
 //   - A pass holds no lock and no pin between objects, and its errors end only the job.
 //
 // # Files
 //
-//	hosts       feature.go pools.go
-//	effects     scrubber.go lead.go pass.go sources.go
+//	hosts       feature.go pools.go share.go
+//	effects     scrubber.go lead.go pass.go sources.go known.go
 //	parts       record.go node.go
 //	decisions   history.go report.go
 package scrub

@@ -75,7 +75,7 @@ func (d *Directory) Lead(own *host.Copy, primary bool) host.Feature {
 	return host.Feature{
 		Stage:    host.Recovered,
 		Run:      host.Task(func(ctx context.Context) { c.lead(ctx, primary) }),
-		Handlers: []rpc.Handler{c.startHandler(primary)},
+		Handlers: []rpc.Handler{c.startHandler(primary), c.shareHandler()},
 		Describe: c.describe,
 	}
 }
@@ -84,7 +84,7 @@ func (d *Directory) Lead(own *host.Copy, primary bool) host.Feature {
 func (d *Directory) Follow(own *host.Copy) host.Feature {
 	c := hosted{own, d}
 	run := func(ctx context.Context) { d.Run(ctx, c.scrubbed(), nil) }
-	return host.Feature{Stage: host.Recovered, Run: host.Task(run)}
+	return host.Feature{Stage: host.Recovered, Run: host.Task(run), Handlers: []rpc.Handler{c.shareHandler()}}
 }
 
 // FollowLocal scrubs the store of local images as the owner orders, until ctx ends. nameOf returns the name that users
@@ -119,7 +119,13 @@ func (c hosted) lead(ctx context.Context, primary bool) {
 		following.Go(func() { c.scrubs.FollowSources(ctx, c.Store.Integrity(), repairedAt) })
 	}
 
-	c.scrubs.Run(ctx, c.scrubbed(), func() (members []Member) {
+	following.Go(func() { c.share(ctx) })
+
+	own := c.scrubbed()
+	own.Compare = func(ctx context.Context, o compare.Options) (compare.Result, error) {
+		return c.compareAsOwner(ctx, o, primary)
+	}
+	c.scrubs.Run(ctx, own, func() (members []Member) {
 		if primary && c.Store.HasLocal() {
 			members = append(members, Member{Node: c.Dir.Service.Node.Name, Local: true, Send: c.scrubs.local.Answer})
 		}
@@ -205,9 +211,13 @@ func (c hosted) damagedRanges(nameOf func(string) string) (texts []string) {
 // scrubbed returns the operations that a scrub needs on this copy: checking, repairing and comparing its blocks.
 func (c hosted) scrubbed() *Copy {
 	return &Copy{
-		Blocks:       c.Store.Integrity(),
-		Repairs:      c.Repairs,
-		Compare:      c.compare,
+		Blocks:  c.Store.Integrity(),
+		Repairs: c.Repairs,
+		Compare: func(ctx context.Context, o compare.Options) (compare.Result, error) {
+			cfg, closePeers := c.comparison()
+			defer closePeers()
+			return compare.Run(ctx, cfg, o)
+		},
 		RestoreFiles: c.RestoreFiles,
 		Checkpoint: func(ctx context.Context) error {
 			_, err := c.Store.Checkpoint(ctx)
@@ -217,27 +227,47 @@ func (c hosted) scrubbed() *Copy {
 	}
 }
 
-// compare compares the copy with the directory's other copies, as a step of a scrub. See [compare.Run].
-func (c hosted) compare(ctx context.Context, o compare.Options) (compare.Result, error) {
-	others := c.Repairs.Others
+// comparison returns what [compare.Run] needs to compare the copy with the directory's other copies.
+func (c hosted) comparison() (_ compare.Config, closePeers func()) {
+	others, timeouts := c.Repairs.Others, c.Repairs.Timeouts
 	peers := others.Peers()
-	defer func() {
-		for _, peer := range peers {
-			peer.Close()
-		}
-	}()
-	return compare.Run(ctx, compare.Config{
+	cfg := compare.Config{
 		Store:    c.Store,
 		Node:     c.Dir.Service.Node.Name,
 		Timeouts: compare.DefaultTimeouts(),
 		Log:      c.Dir.Log,
-		Site:     compare.Others(others.Site()),
-		Peers:    compare.Others(peers),
+		Site:     compare.Others(others.Site(), timeouts.Site),
+		Peers:    compare.Others(peers, timeouts.Peer),
 		Repair: func(ctx context.Context) error {
 			_, err := c.Repairs.Repair(ctx, c.Store.Integrity().Damaged()...)
 			return err
 		},
-	}, o)
+	}
+	return cfg, func() {
+		for _, peer := range peers {
+			peer.Close()
+		}
+	}
+}
+
+// compareAsOwner also compares the copy with the peers', and records what differs there as soon as it is found, because
+// the scrub may be cancelled.
+func (c hosted) compareAsOwner(ctx context.Context, o compare.Options, primary bool) (compare.Result, error) {
+	cfg, closePeers := c.comparison()
+	defer closePeers()
+	cfg.Leads = true
+	progress := o.Progress
+	o.Progress = func(ctx context.Context, sofar compare.Result, bytes uint64) error {
+		for peer, found := range sofar.Peers {
+			c.scrubs.Known.change(func(k knowledge) knowledge { return k.with(peer, k.Peers[peer].after(found, false, now())) })
+		}
+		return progress(ctx, sofar, bytes)
+	}
+	result, err := compare.Run(ctx, cfg, o)
+	if err == nil {
+		c.scrubs.Known.change(func(k knowledge) knowledge { return k.scrubbed(result, cfg.Peers, primary, time.Now()) })
+	}
+	return result, err
 }
 
 // startHandler returns the owner's handler of [api.ScrubStart].

@@ -34,6 +34,8 @@ type Config struct {
 
 // Scrubber scrubs one copy. It outlives the copy's openings, so that a job stays listed between them.
 type Scrubber struct {
+	Known *Known
+
 	cfg     Config
 	changed wait.Signal // a job, the end of a pass, or the opening
 	told    wait.Signal // the leader has sent its history
@@ -55,7 +57,7 @@ type Scrubber struct {
 }
 
 // New returns a scrubber that touches no file before it is used.
-func New(cfg Config) *Scrubber { return &Scrubber{cfg: cfg} }
+func New(cfg Config) *Scrubber { return &Scrubber{cfg: cfg, Known: &Known{cfg: &cfg}} }
 
 func now() events.Instant { return events.InstantOf(time.Now()) }
 
@@ -65,12 +67,31 @@ func now() events.Instant { return events.InstantOf(time.Now()) }
 func (s *Scrubber) Run(ctx context.Context, c *Copy, others func() []Member) {
 	s.attach(c)
 	defer s.detach()
+	replaced := s.Known.attach()
+	defer s.Known.detach()
+	if replaced && others != nil {
+		s.resynced()
+	}
 	var leading sync.WaitGroup
 	defer leading.Wait()
 	if others != nil {
 		leading.Go(func() { (&leader{Scrubber: s, members: others}).run(ctx) })
 	}
 	s.work(ctx, c)
+}
+
+// resynced is called when the owner's copy was replaced. That ends the mismatches of the old one. But a resync keeps the
+// objects that have the source's versions, so a scrub has to show whether the blocks that differed still do.
+func (s *Scrubber) resynced() {
+	known := s.Known.change(func(k knowledge) knowledge {
+		if k.Mismatches == 0 {
+			return k
+		}
+		return k.verified(0, 0, time.Now())
+	})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.record.Outdated = s.record.Outdated || len(known.differences()) > 0
 }
 
 // attach connects the scrubber to a copy that has just been opened. The progress of the copy's scrub is always reread
@@ -194,6 +215,7 @@ func (s *Scrubber) change(decide func(history) (history, error)) (history, error
 	is := after.newest()
 	for _, j := range after.Jobs {
 		if j.Number == was.Number && was.open() && !j.open() {
+			j.Result = s.Known.get().addTo(j.Result)
 			s.cfg.Emit(events.JobEnded, endingText(j))
 		}
 	}
@@ -256,19 +278,25 @@ func (s *Scrubber) Control(ctx context.Context, listed api.Job, r api.JobVerbReq
 func (s *Scrubber) Jobs() (jobs []api.Job, changed <-chan struct{}) {
 	changed = s.changed.Watch()
 	h := s.history()
+	known := s.Known.get()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, j := range h.Jobs {
 		if j.open() || now().Sub(j.Ended) <= events.JobsKept {
+			j.Result = known.addTo(j.Result)
 			jobs = append(jobs, describe(s.cfg.Directory, j, s.reports()))
 		}
 	}
 	return jobs, changed
 }
 
-// Describe adds the open job and the state of the schedule to a status, once the copy has been open.
+// Describe adds the known differences to a status and, once the copy has been open, the open job and the state of the
+// schedule.
 func (s *Scrubber) Describe(status *api.Status) {
 	every, _ := s.cfg.Interval()
+	known := s.Known.get()
+	status.Mismatches = known.Mismatches
+	status.Scrub.Differences = known.differences()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.loaded {
@@ -276,7 +304,7 @@ func (s *Scrubber) Describe(status *api.Status) {
 	}
 	h := s.record.History
 	at := now()
-	status.Scrub.Last = h.Last
+	status.Scrub.Last = known.addTo(h.Last)
 	status.Scrub.Overdue = h.overdue(every, at)
 	if every > 0 {
 		status.Scrub.Next = at + events.Instant(h.dueIn(every, at))

@@ -1,5 +1,6 @@
 // Package repair replaces the damaged blocks of a copy with those of another. The store finds damage, and decides which
-// blocks it may take ([store.Integrity]). This package finds the other copies, asks them, and reports the outcome.
+// blocks it may take ([store.Integrity]). This package finds the other copies, asks them, and reports the outcome. It
+// also carries the requests of comparisons: see [Remote].
 //
 //	reads, scrubs, Run ──> Repairer ──> attempt ──> Source ──NATS──> another copy's Handler
 //	                                       └──> store, Tally, events
@@ -40,6 +41,6 @@
 //	           attempt.go parent.go
 //	           config.go
 //	reports    report.go tally.go
-//	requests   serve.go source.go
+//	requests   serve.go source.go remote.go page.go
 //	basics     damage.go delays.go permissions.go
 package repair

@@ -3,10 +3,12 @@ package repair
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -61,6 +63,25 @@ func (r request) kind() api.HostRequest[request, reply] {
 	return VerifyBlocks
 }
 
+// objectsOf names blocks for a request.
+func objectsOf(wanted []store.Showing) []object {
+	return lists.Map(wanted, func(s store.Showing) object { return object{s.Layer, s.Index, s.Blocks} })
+}
+
+// send sends the request, and validates the offers in the reply.
+func (r request) send(ctx context.Context, to api.Target) ([]store.Offer, error) {
+	answer, err := r.kind().Call(ctx, to, r)
+	if err != nil {
+		return nil, err
+	}
+	for i := range answer.Offers {
+		if err := answer.Offers[i].Validate(); err != nil {
+			return nil, fmt.Errorf("its reply: %w", err)
+		}
+	}
+	return answer.Offers, nil
+}
+
 // validate checks the limits of a request.
 func (r request) validate() error {
 	blocks := 0
@@ -82,6 +103,18 @@ func (r request) validate() error {
 func Handlers(in *store.Integrity, others Copies, admit func(site string) error) []rpc.Handler {
 	return []rpc.Handler{
 		offersHandler(VerifyBlocks, in, others, admit), offersHandler(VerifyVotes, in, others, admit), findHandler(in, others, admit),
+		VerifyPage.Handle(others.Directory, func(ctx context.Context, r PageRequest) (PageReply, error) {
+			if err := admit(r.Site); err != nil {
+				return PageReply{}, err
+			}
+			return r.Answer(ctx, in)
+		}),
+		VerifyPrints.Handle(others.Directory, func(ctx context.Context, r printsRequest) (printsReply, error) {
+			if err := admit(r.Site); err != nil {
+				return printsReply{}, err
+			}
+			return r.answer(ctx, in)
+		}),
 	}
 }
 
@@ -124,13 +157,17 @@ func ownOffers(ctx context.Context, in *store.Integrity, r request) (offers []st
 			return nil, fault.New(fault.NotReady, "it stops serving its copy: %w", ctx.Err())
 		case err == nil:
 			offers = append(offers, offer)
-		// The object is just left out if this copy lacks its layer (ErrNotFound), or the blocks lie outside the layer
-		// (Usage). The latter happens if only one of the two copies has applied a resize so far.
-		case !errors.Is(err, store.ErrNotFound) && fault.CodeOf(err) != fault.Usage:
+		case !IsGone(err):
 			return nil, err
 		}
 	}
 	return offers, nil
+}
+
+// IsGone reports whether the error of an offer means that this copy lacks the layer, or that the blocks lie outside it.
+// That happens if they were removed or cut off since they were named, or if only one copy has applied a resize so far.
+func IsGone(err error) bool {
+	return errors.Is(err, store.ErrNotFound) || (err != nil && fault.CodeOf(err) == fault.Usage)
 }
 
 // standbysOffers asks this site's standbys for the blocks that are bad in own, the offers of this copy, and returns
@@ -150,7 +187,7 @@ func standbysOffers(ctx context.Context, others Copies, own []store.Offer) (offe
 	ctx, cancel := context.WithTimeout(ctx, standbysTimeout)
 	defer cancel()
 	ask := func(ctx context.Context, s *Source) []store.Offer {
-		theirs, _ := s.send(ctx, r) // the caller asks again later
+		theirs, _ := r.send(ctx, s) // the caller asks again later
 		return theirs
 	}
 	missing := slices.Clone(r.Objects)

@@ -3,7 +3,6 @@ package repair
 import (
 	"context"
 	"errors"
-	"fmt"
 	"iter"
 	"slices"
 	"sync"
@@ -12,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/mirror/bandwidth"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
@@ -201,39 +201,17 @@ func (s *Source) Send(ctx context.Context, call api.Call) error {
 // most [ObjectsMax] objects and, with [store.ReadData], for at most [DataBlocksMax] blocks. The result omits the
 // objects of layers that the copy does not have.
 func (s *Source) Offers(ctx context.Context, depth store.Depth, wanted ...store.Showing) ([]store.Offer, error) {
+	if depth != store.ReadData { // a scrub keeps to the peer's cap, but a guest may be waiting for a repair
+		return s.Remote().Offers(ctx, depth, wanted...)
+	}
 	// This site cannot reach a peer's standbys. So the peer's owner is asked to add their data where its own are not good.
-	r := request{Site: s.copies.Self, Depth: depth, Standbys: s.Peer != nil && depth == store.ReadData}
-	for _, w := range wanted {
-		r.Objects = append(r.Objects, object{w.Layer, w.Index, w.Blocks})
-	}
-	return s.send(ctx, r)
-}
-
-// send sends a request, and validates the offers in the reply.
-func (s *Source) send(ctx context.Context, r request) ([]store.Offer, error) {
-	answer, err := r.kind().Call(ctx, s, r)
-	if err != nil {
-		return nil, err
-	}
-	for i := range answer.Offers {
-		if err := answer.Offers[i].Validate(); err != nil {
-			return nil, fmt.Errorf("its reply: %w", err)
-		}
-	}
-	return answer.Offers, nil
+	return request{Site: s.copies.Self, Objects: objectsOf(wanted), Depth: depth, Standbys: s.Peer != nil}.send(ctx, s)
 }
 
 // History fetches the other copy's history. Only the tags since our newest claim are transferred.
 func (s *Source) History(ctx context.Context, ours lineage.History) (lineage.History, error) {
-	r := api.HistoryRequest{Site: s.copies.Self}
-	if n := len(ours.Tags); n > 0 {
-		r.Known = ours.Tags[n-1].Mark
-	}
-	theirs, err := api.HistoryRead.Call(ctx, s, r)
-	if err != nil {
-		return lineage.History{}, err
-	}
-	return lineage.History{ID: theirs.History, Tags: withCommonTags(theirs.Tags, ours.Tags), End: theirs.End}, nil
+	theirs, _, err := s.Remote().history(ctx, ours)
+	return theirs, err
 }
 
 // withCommonTags completes another copy's list of tags, which may begin at a tag that both histories share. It prepends
@@ -247,12 +225,27 @@ func withCommonTags(theirs, ours []events.TagClaimed) []events.TagClaimed {
 // Exact fetches the other copy's history, and compares it with ours. It returns the range (after, upTo] in which equal
 // versions of an object prove equal content in the two copies; see [lineage.ExactVersions].
 func (s *Source) Exact(ctx context.Context, ours lineage.History) (after, upTo events.Position, err error) {
-	theirs, err := s.History(ctx, ours)
-	if err != nil {
-		return 0, 0, err
+	return s.Remote().Exact(ctx, ours)
+}
+
+// Remote returns the source as the other side of a comparison.
+func (s *Source) Remote() *Remote {
+	return &Remote{To: s, Site: s.copies.Self, Lane: func() *bandwidth.Lane {
+		if s.link == nil {
+			return nil
+		}
+		return s.link.SyncLane
+	}}
+}
+
+// Proven returns the source as the target of requests that carry this site's pass.
+func (s *Source) Proven() api.Target {
+	if s.Peer == nil || s.Peer.SameSite {
+		return s
 	}
-	after, upTo = lineage.ExactVersions(ours, theirs)
-	return after, upTo, nil
+	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
+		return api.AsFollower(s, events.RevisionNewest).Send(rpc.WithPass(ctx, s.copies.Links.Pass(*s.Peer)), call)
+	})
 }
 
 // askAll calls ask for all sources at once, and yields the results as they arrive, so that a copy that hangs delays no

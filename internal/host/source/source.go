@@ -1,5 +1,5 @@
 // Package source serves a copy to the other copies of its directory. Followers register, copy its objects and start
-// their feeds (source.go), and verify their own copies against it (verify.go).
+// their feeds (source.go), and verify their own copies against it (verify.go, and compat.go for release 0.6.0).
 package source
 
 import (
@@ -474,7 +474,7 @@ func (s Server) history(ctx context.Context, r api.HistoryRequest) (api.History,
 		return api.History{}, err
 	}
 	id, tags, end := s.Store.History()
-	reply := api.History{History: id, End: end, Now: events.InstantOf(time.Now())}
+	reply := api.History{History: id, End: end, Now: events.InstantOf(time.Now()), Level: events.LevelNewest}
 	if s.FullDisk != nil {
 		reply.FullDisk = s.FullDisk()
 	}

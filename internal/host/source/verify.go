@@ -1,12 +1,11 @@
 package source
 
 import (
-	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"slices"
-	"sync"
 	"time"
 
 	"tidemark/events"
@@ -20,60 +19,32 @@ import (
 const (
 	// digestsAtOnce bounds the verify requests that one source serves at a time.
 	digestsAtOnce = 4
-	// digestedMax and digestedBytesMax bound one page of digests, by objects and by the bytes that were read for it.
-	digestedMax      = 1024
-	digestedBytesMax = 32 << 20
-	// runIdleTimeout is how long a source remembers the digests of a verification after its last request.
-	runIdleTimeout = time.Minute
 	// ownRepairTimeout bounds a source's attempt to repair itself before it looks at what a follower offers.
 	ownRepairTimeout = 5 * time.Second
 )
 
 // Requests with which a follower compares its copy with its source's, and repairs the source.
 var (
-	VerifyObjects = api.OfHost[VerifyDigestsRequest, VerifyDigestsReply]("verify.objects", rpc.Plain)
-	VerifyObject  = api.OfHost[api.VerifyDigestRequest, store.ObjectDigest]("verify.object", rpc.Plain)
-	VerifyRepair  = api.OfHost[VerifyRepairRequest, api.Nothing]("verify.repair", rpc.Plain)
+	VerifyOutlineDigest = api.OfHost[api.VerifyOutlineRequest, OutlineDigest]("verify.outline_digest", rpc.Plain)
+	VerifyRepair        = api.OfHost[VerifyRepairRequest, api.Nothing]("verify.repair", rpc.Plain)
 )
 
-// VerifyDigestsRequest asks for the digests of the objects of several views: by index, and for each index in the order
-// of Views. Objects without a version are skipped.
-type VerifyDigestsRequest struct {
-	Site  string       `json:"site"` // UUID of the follower's site
-	Run   string       `json:"run"`  // as in [api.VerifyDigestRequest]
-	Views []store.View `json:"views"`
-	Start VerifyCursor `json:"start"`
-
-	// Release 0.6.0 sends these as zeroes, and a request with an unknown field is refused.
-	Image    uint64 `json:"image,omitempty"`
-	Snapshot uint64 `json:"snapshot,omitempty"`
-	From     uint64 `json:"from,omitempty"`
+// OutlineDigest stands for a copy's metadata at a position, which are large if there are many snapshots.
+type OutlineDigest struct {
+	At     events.Position `json:"at"`
+	Digest []byte          `json:"digest"`
 }
 
-// VerifyCursor names an object of one of the requested views.
-type VerifyCursor struct {
-	Index uint64 `json:"index"`
-	View  int    `json:"view"` // its position in the request
-}
-
-// Compare orders cursors like the objects of a list.
-func (c VerifyCursor) Compare(other VerifyCursor) int {
-	return cmp.Or(cmp.Compare(c.Index, other.Index), cmp.Compare(c.View, other.View))
-}
-
-// VerifyDigestsReply is one page of a list of objects.
-type VerifyDigestsReply struct {
-	Objects []VerifiedObject `json:"objects"`
-	// Next is the start of the next page, or nil if the list is complete.
-	Next *VerifyCursor `json:"next,omitempty"`
-	// Quarantined says why the objects of some images are not listed.
-	Quarantined map[events.ImageID]string `json:"quarantined,omitempty"`
-}
-
-// VerifiedObject is an object of a list, without the digests of its blocks.
-type VerifiedObject struct {
-	VerifyCursor
-	store.ObjectDigest
+// DigestOutline returns the digest of an outline.
+func DigestOutline(o store.Outline) (OutlineDigest, error) {
+	at := o.Mark.Position
+	o.Mark = events.Mark{}
+	if len(o.Unfinished) == 0 {
+		o.Unfinished = nil
+	}
+	data, err := json.Marshal(o)
+	digest := sha256.Sum256(data)
+	return OutlineDigest{At: at, Digest: digest[:]}, err
 }
 
 // VerifyRepairRequest tells a source that some of its blocks are bad, and offers the follower's.
@@ -95,51 +66,12 @@ func (s Server) verifyHandlers() []rpc.Handler {
 	v := verifier{source: s, slots: make(chan struct{}, digestsAtOnce), runs: runs}
 	return []rpc.Handler{
 		api.VerifyOutline.Handle(s.ID, v.outline),
+		VerifyOutlineDigest.Handle(s.ID, v.outlineDigest),
 		VerifyObjects.Handle(s.ID, v.digests),
 		VerifyObject.Handle(s.ID, v.object),
 		api.VerifyContent.Handle(s.ID, v.content),
 		VerifyRepair.Handle(s.ID, v.takeOffer),
 	}
-}
-
-// verifyRuns has a digester for each running verification, so that its requests together read each stored block once.
-type verifyRuns struct {
-	store *store.Store
-
-	mu     sync.Mutex
-	bySite map[string]verifyRun
-}
-
-type verifyRun struct {
-	name     string
-	digester *store.Digester
-	expiry   *time.Timer
-}
-
-// digester returns the digester for a site's verification with the given name. All requests of one verification share
-// the digester, so that each stored block is read only once. A site has one digester at a time, which is dropped after
-// runIdleTimeout without a request. The caller must have admitted the site.
-func (rs *verifyRuns) digester(site, name string) (*store.Digester, error) {
-	if name == "" { // such a caller would not know that a digest can be that of a bad block
-		return nil, fault.New(fault.Usage, "a request for digests must name its verification")
-	}
-	rs.mu.Lock()
-	defer rs.mu.Unlock()
-	run, ok := rs.bySite[site]
-	if !ok {
-		run.expiry = time.AfterFunc(runIdleTimeout, func() {
-			rs.mu.Lock()
-			defer rs.mu.Unlock()
-			delete(rs.bySite, site)
-		})
-	}
-	if !ok || run.name != name {
-		run.name = name
-		run.digester = rs.store.NewDigester()
-	}
-	run.expiry.Reset(runIdleTimeout)
-	rs.bySite[site] = run
-	return run.digester, nil
 }
 
 // admit checks that the site may follow, and waits for a free slot.
@@ -157,14 +89,6 @@ func (v verifier) admit(ctx context.Context, site string) (release func(), err e
 	case <-ctx.Done():
 		return nil, v.interrupted(ctx)
 	}
-}
-
-// checkQuarantine rejects an image that is quarantined here. It must not serve as a reference or a source.
-func (v verifier) checkQuarantine(id events.ImageID) error {
-	if image, ok := v.source.Store.Image(id); ok && image.Quarantine() != nil {
-		return fault.New(fault.ReadOnly, "site %s has quarantined the image: %s", v.source.Site, image.Quarantine().Cause)
-	}
-	return nil
 }
 
 // interrupted returns why a reply cannot be completed, or nil while it can continue. A stopping source returns
@@ -195,66 +119,18 @@ func (v verifier) outline(ctx context.Context, r api.VerifyOutlineRequest, send 
 	return sendParts(api.SyncObjectRequest{}, store.ObjectCopy{Data: data}, send)
 }
 
-// digests returns one page of the digests of the objects of the requested views (images and snapshots), for a follower
-// that verifies its copy. It skips quarantined images, and names them in the reply.
-func (v verifier) digests(ctx context.Context, r VerifyDigestsRequest) (VerifyDigestsReply, error) {
-	reply := VerifyDigestsReply{Objects: []VerifiedObject{}, Quarantined: map[events.ImageID]string{}}
+// outlineDigest serves [VerifyOutlineDigest].
+func (v verifier) outlineDigest(ctx context.Context, r api.VerifyOutlineRequest) (OutlineDigest, error) {
 	release, err := v.admit(ctx, r.Site)
 	if err != nil {
-		return reply, err
+		return OutlineDigest{}, err
 	}
 	defer release()
-	for _, view := range r.Views {
-		if err := v.checkQuarantine(view.Image); err != nil {
-			reply.Quarantined[view.Image] = err.Error()
-		}
-	}
-
-	digester, err := v.runs.digester(r.Site, r.Run)
+	outline, err := v.source.Store.Outline()
 	if err != nil {
-		return reply, err
+		return OutlineDigest{}, err
 	}
-	read := uint64(0) // bytes, for this page
-	for index, having := range v.source.Store.Reader().ObjectsOf(r.Views, r.Start.Index) {
-		for _, i := range having {
-			at := VerifyCursor{Index: index, View: i}
-			if at.Compare(r.Start) < 0 || reply.Quarantined[r.Views[i].Image] != "" {
-				continue
-			}
-			if len(reply.Objects) == digestedMax || read >= digestedBytesMax || ctx.Err() != nil {
-				reply.Next = &at
-				return reply, v.interrupted(ctx)
-			}
-			object, err := digester.Digest(r.Views[i], index)
-			if errors.Is(err, store.ErrNotFound) {
-				continue // the view was removed meanwhile
-			}
-			if err != nil {
-				return reply, err
-			}
-			read += object.Read
-			reply.Objects = append(reply.Objects, VerifiedObject{at, object.Brief()})
-		}
-	}
-	return reply, nil
-}
-
-// object returns the digests of one object's blocks, for a follower that verifies its copy.
-func (v verifier) object(ctx context.Context, r api.VerifyDigestRequest) (store.ObjectDigest, error) {
-	release, err := v.admit(ctx, r.Site)
-	if err != nil {
-		return store.ObjectDigest{}, err
-	}
-	defer release()
-	digester, err := v.runs.digester(r.Site, r.Run)
-	if err != nil {
-		return store.ObjectDigest{}, err
-	}
-	if r.Reread {
-		digester.Forget(r.Index)
-	}
-	object, err := digester.Digest(store.View{Image: r.Image, Snapshot: r.Snapshot}, r.Index)
-	return object, codeNotFound(err)
+	return DigestOutline(outline)
 }
 
 // takeOffer serves [VerifyRepair], with which a follower reports that blocks of this copy are bad, and offers its own.
@@ -331,24 +207,6 @@ func RepairedBy(l store.ReferencedLayer, offer *store.Offer, done store.Repaired
 		Image: l.Name, Offset: offer.Index*l.ObjectSize + first*store.BlockSize, Length: (last - first + 1) * store.BlockSize,
 		Blocks: done.Blocks, Source: source,
 	}
-}
-
-// content serves [api.VerifyContent]: it sends another copy the requested blocks of one object of an image or a
-// snapshot.
-func (v verifier) content(ctx context.Context, r api.VerifyContentRequest, send func([]byte) error) error {
-	release, err := v.admit(ctx, r.Site)
-	if err != nil {
-		return err
-	}
-	defer release()
-	if err := v.checkQuarantine(r.Image); err != nil {
-		return err
-	}
-	object, err := v.source.Store.Reader().ReadBlocks(store.View{Image: r.Image, Snapshot: r.Snapshot}, r.Index, r.Blocks)
-	if err != nil {
-		return codeNotFound(err)
-	}
-	return sendParts(api.SyncObjectRequest{}, object, send)
 }
 
 // codeNotFound adds [fault.NotFound] to the error of a missing view.

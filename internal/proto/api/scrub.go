@@ -105,6 +105,15 @@ type ScrubStatus struct {
 	Next events.Instant `json:"next"`
 	// Overdue is set if no scrub has completed for much longer than the pool's interval.
 	Overdue bool `json:"overdue"`
+	// Differences are those with other sites that no comparison has ended yet, by the name of the peer.
+	Differences []Difference `json:"differences,omitempty"`
+}
+
+// Difference is the blocks in which this site's copy differs from a peer's, although neither copy fails its checksums.
+type Difference struct {
+	Peer   string `json:"peer"` // its name, as [ScrubTrust] takes it
+	Blocks uint64 `json:"blocks"`
+	Where  string `json:"where"` // the first range
 }
 
 // Repaired returns the time of the last repair, or zero. That is s.Corrected, or the end of the last scrub if that

@@ -104,6 +104,8 @@ type History struct {
 	// Users and UsersKnown are as in [SplitSide], if the request has Changed.
 	Users      []string `json:"users,omitempty"`
 	UsersKnown bool     `json:"users_known,omitempty"`
+
+	Level events.Level `json:"level,omitempty"` // the host's
 }
 
 // Split describes how the histories of two sites have diverged, from one side's point of view.
@@ -236,9 +238,7 @@ type VerifyRequest struct {
 	SilenceSeconds float64 `json:"silence_seconds,omitempty"`
 }
 
-// Verified is the result of a comparison. Everything was compared at Position or after it. An object that no later
-// entry changed was compared as of Position, and any other as of one of the later entries, always the same entry on
-// both sides.
+// Verified is the result of a comparison. Everything was compared at Position or after it.
 type Verified struct {
 	Position   events.Position `json:"position"`
 	Images     int             `json:"images"`

@@ -104,9 +104,10 @@ type Goal struct {
 	// comesBack is set once the move has seen a directory for which another site was promoted over this one.
 	comesBack bool
 	// usedHere is set while guests may use this site's side of a split brain, which a fail-back could give up.
-	usedHere bool
-	site     string // this site's name
-	guests   guests
+	usedHere   bool
+	site       string // this site's name
+	siteNumber uint16 // in the tags that it claims
+	guests     guests
 	// mirroringOff is set if mirroring of the pool was off here when the move began.
 	mirroringOff bool
 	// abandoned has the IDs of the resyncs that Discard cancels to get their space. The plan fixes them.
@@ -125,6 +126,7 @@ func (g Goal) decide(p *pair) decision {
 	d := g.decideByRoles(p)
 	// Each check returns the decision as it is, or replaces it by what prevents it.
 	d = g.checkMirroring(p, d)
+	d = g.checkDifferences(p, d)
 	d = checkNodes(p, d)
 	d = g.checkLogSpace(p, d)
 	return g.foreseeGateways(p, d)

@@ -84,6 +84,12 @@ func TestDecide(t *testing.T) {
 			s.status.RefusedClients = []api.KnownClient{{Open: []api.OpenImage{{}}, RefusedSites: []api.RefusedSite{at}}}
 		}
 	}
+	mismatched := func(s *side) { s.status.Mismatches = 1 }
+	differsFrom := func(site string) func(*side) {
+		return func(s *side) {
+			s.status.Scrub = &api.ScrubStatus{Differences: []api.Difference{{Peer: site, Blocks: 1}}}
+		}
+	}
 	silent := func(p *pair) { p.silent = "no answer" }
 	removed := func(p *pair) { p.removal = &events.DirectoryEnd{Site: "west"} }
 	for _, c := range []struct {
@@ -95,6 +101,13 @@ func TestDecide(t *testing.T) {
 	}{
 		{"follows", planned, replica(), primary(), nil, Switch},
 		{"lags", planned, replica(lagging), primary(), nil, Wait},
+		{"verified, and differs", planned, replica(mismatched), primary(), nil, Blocked},
+		{"differs, and lags", planned, replica(differsFrom("west"), lagging), primary(), nil, Blocked},
+		{"only the primary knows that it differs", planned, replica(), primary(differsFrom("east")), nil, Blocked},
+		{"a third site differs", planned, replica(), primary(differsFrom("north")), nil, Switch},
+		{"differs, and the other site is demoted", planned, replica(differsFrom("west"), demoted, inTag(7)), replica(demoted), nil, Blocked},
+		{"differs, and takes it back", planned, replica(differsFrom("west"), demoted), replica(), nil, Promote},
+		{"differs, by force", forced, replica(differsFrom("west")), primary(), nil, Force},
 		{"delayed", planned, replica(lagging), primary(), func(p *pair) { p.here.Delay = 60 }, Switch},
 		{"paused", planned, replica(), primary(), func(p *pair) { p.here.Paused = true }, Blocked},
 		{"paused since its demotion", planned, replica(demoted), primary(), func(p *pair) { p.here.Paused = true }, Blocked},

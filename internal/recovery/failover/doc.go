@@ -12,7 +12,8 @@
 // (guests.go).
 //
 // Where the operator has to choose a side, the report compares both and offers a command for each (choices.go,
-// namesakes.go). A directory that another site has removed is skipped (removals.go).
+// namesakes.go). A directory that another site has removed is skipped (removals.go). A replica that is known to differ
+// is promoted only by force (differences.go).
 //
 // Nodes and space are checked before anything is given up (resources.go, standbys.go). A site without room for second
 // copies can discard its old ones in turn (discard.go).

@@ -240,6 +240,9 @@ func (m *Move) noteSettings(t *task) {
 	for _, text := range lost.NotCovered.Texts() {
 		m.notes.Add(name, text)
 	}
+	if t.step == Force {
+		m.notes.Add(name, m.knownDifference(t.pair))
+	}
 	if t.here.Delay > 0 {
 		m.notes.Add(name, "a delayed replica applies all that it holds back when it is promoted")
 	}

@@ -138,6 +138,7 @@ func New(ctx context.Context, cfg Config) (*Move, error) {
 	}
 
 	m.site = site.Name
+	m.siteNumber = site.Number
 	m.siteUUID = site.UUID
 	for _, p := range all {
 		if p.URL != "" && !p.SameSite {

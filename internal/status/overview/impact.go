@@ -215,7 +215,8 @@ func (row Row) takesWrites() bool {
 // counts as unprotected if a fail-over would get damaged disks, or would not get all the disks that the guest now uses.
 func (s Survey) guestCoverage(row Row) api.Coverage {
 	damaged := row.Role != events.Master && (row.Mismatches > 0 || row.hasUnreadableImage())
-	if damaged || row.guest.Left != "" || row.guest.Unprotected != "" {
+	differs := row.Scrub != nil && len(row.Scrub.Differences) > 0
+	if damaged || differs || row.guest.Left != "" || row.guest.Unprotected != "" {
 		return row.coverage() // without ages, this counts as unprotected
 	}
 	return row.Protection(s.At).Replica

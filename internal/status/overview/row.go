@@ -360,8 +360,7 @@ func (row Row) damageWarnings() []Warning {
 		found = append(found, row.blockWarnings(s.Node, s.BadBlocks)...)
 	}
 	if row.Mismatches > 0 {
-		found = append(found, row.warning(condition.VerifyMismatch, row.verifyHint("check disks and memory, then"),
-			"its copy here differs from its source (differences: %d)", row.Mismatches))
+		found = append(found, row.warning(condition.VerifyMismatch, row.mismatchHint(), "%s", mismatchText(row.Role, row.Mismatches)))
 	}
 	if n := len(row.StrayFiles); n > 0 {
 		do := hints.Do("put the newer meta.db back if there is one; delete them if all images are as they should be")

@@ -512,10 +512,10 @@ func newMirrorVerify(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "verify POOL/DIR", Short: "Compare a replica with its source while both are in use", Args: takes(1, 1),
 		Long: `Compares a replica with its source by digests, while writes and replication continue.
-Each object of each image and snapshot is compared when both copies have the same
-writes to it. Names, sizes, snapshots and metadata are compared at one journal
-position. Each side reads what it stores once, however many snapshots and clones
-show it. Images and snapshots that are created or removed meanwhile are left out.
+It is the comparison that a scrub makes, but both sides read their data, and names,
+sizes, snapshots and metadata are compared too. Each side reads what it stores once,
+however many snapshots and clones show it. A block that differs is listed for the
+oldest snapshot that shows it. What is removed meanwhile is left out.
 
 Differences are listed with the side that its checksums show to be damaged, and
 the exit code is then 1. --repair repairs that side from the other. Where the
@@ -564,6 +564,10 @@ func verifiedError(directory string, v api.Verified) error {
 	}
 	if slices.ContainsFunc(v.Mismatches, damagedAtSource) {
 		rest = ". The source is damaged, so do not resync from it"
+	}
+	undecided := func(m api.Mismatch) bool { return !m.Repaired && m.Damaged == api.DamagedUnknown && m.Blocks > 0 }
+	if slices.ContainsFunc(v.Mismatches, undecided) {
+		rest += prose.Sprintf(". Where no checksum tells which side is right, a repair takes the source's: see `%s` first", hints.Command("status"))
 	}
 	return fault.New(fault.Corrupt, "%s%d of %d differences to the source are left; `%s` repairs what it can%s",
 		prose.Subject(directory), left, v.MismatchesTotal, hints.Command("mirror", "verify", "--repair", directory), rest)

@@ -54,8 +54,8 @@ func newMirrorPromote(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "promote POOL[/DIR]", Short: "Make this site the primary of a directory, or of all that it follows of a pool", Args: takes(1, 1),
 		Long: `Promote makes this site the primary of a directory. It refuses while another site is
-primary, or has changes that have not arrived here. With --force it promotes anyway,
-and prints what is lost.
+primary or has changes that have not arrived here, and if the replica is known to differ
+from another copy. With --force it promotes anyway, and prints what is lost.
 
 POOL alone means every replica of the pool. POOL/ means only the pool's root
 directory, which holds the images named POOL/IMAGE. POOL/TREE/... is a tree.
@@ -79,10 +79,12 @@ directory, which holds the images named POOL/IMAGE. POOL/TREE/... is a tree.
 
 			// A certain loss is printed before the promotion, and a doubtful one only once the promotion has succeeded.
 			var lost *admin.Loss
-			var notes []string
+			notes, err := c.checkCopy(ctx, s, name, force)
+			if err != nil {
+				return roleChange{}, err
+			}
 			if force {
 				lost = s.PromotionLoss(ctx, name)
-				notes = c.revivalNotes(ctx, s, name)
 			}
 			if lost != nil && !lost.Doubtful {
 				c.InfoAbout(name, "%s", lost)
@@ -101,19 +103,37 @@ directory, which holds the images named POOL/IMAGE. POOL/TREE/... is a tree.
 	return cmd
 }
 
-// revivalNotes says what the promotion of an ended replica does to its images, because a script is not asked about that.
-func (c *cli) revivalNotes(ctx context.Context, s *admin.Client, name events.DirectoryName) []string {
-	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Details) // a note must not use up the promotion's time
+// checkCopy refuses to promote a replica that is known to differ from another copy, unless this site only takes back
+// what it has given up. With force it returns a note on that instead, and one on what the promotion of an ended replica
+// does to its images, because a script is not asked about that.
+func (c *cli) checkCopy(ctx context.Context, s *admin.Client, name events.DirectoryName, force bool) (notes []string, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Details) // this must not use up the promotion's time
 	defer cancel()
 	d, err := s.Resolve(ctx, name)
-	if err != nil || d.Ended == nil { // the promotion reports the error
-		return nil
+	if err != nil {
+		return nil, nil //nolint:nilerr // the promotion reports the error
 	}
 	status, _ := api.DirectoryStatus.Call(ctx, s.HostOnce(d), api.Nothing{}) // heldBackLoss assumes the worst without it
-	if loss := heldBackLoss(d, status); loss != "" {
-		return []string{loss}
+	switch text := overview.DifferenceText(&status); {
+	case text == "" || d.Role == events.Master:
+	case force:
+		notes = append(notes, text)
+	case !demotedHere(ctx, s, status):
+		return nil, fault.New(fault.Corrupt, "directory %s: %s; settle that first, as `%s` says, or promote with --force",
+			name, text, hints.Command("status"))
 	}
-	return nil
+	if force && d.Ended != nil {
+		if loss := heldBackLoss(d, status); loss != "" {
+			notes = append(notes, loss)
+		}
+	}
+	return notes, nil
+}
+
+// demotedHere reports whether a replica's history ends with this site's own demotion.
+func demotedHere(ctx context.Context, s *admin.Client, status api.Status) bool {
+	site, err := api.SiteInfo.Call(ctx, s, api.Nothing{})
+	return err == nil && status.Demoted && status.Tag.Site() == site.Number
 }
 
 // changeRoles returns the run function of `mirror promote` or `mirror demote`, as v describes it. That function changes

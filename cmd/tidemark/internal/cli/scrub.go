@@ -36,8 +36,9 @@ func newScrub(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "scrub POOL/DIR", Short: "Check every stored block of a directory, and repair what is bad", Args: takes(1, 1),
 		Long: `Starts a job that reads each stored block of every copy at this site, at a primary
-or a replica. It repairs bad blocks from other copies, compares the copies, and gives
-checksums to blocks that have none. It yields to guests, and continues after a restart.
+or a replica. It repairs bad blocks from other copies, compares the copies, also with
+those at other sites, and gives checksums to blocks that have none. It yields to guests,
+and continues after a restart.
 A copy that is away is named as not scrubbed, and is scrubbed when it is back.
 
 With --wait the command prints the result, and the exit code is 1 if damage remains.
@@ -48,7 +49,8 @@ automatic one. 'pool set --scrub-every' says how often those run.
 
 Where copies differ without a majority of independent ones, a scrub overwrites nothing.
 Read those ranges at each copy. Then name the right copy with --trust: the scrub
-overwrites the others' blocks there, for good.`,
+overwrites the others' blocks there, for good. It changes only this site's copies, so if
+another site is wrong, run it there.`,
 	}
 	run := func(ctx context.Context, s *admin.Client, name events.DirectoryName, _ []string) (err error) {
 		var request api.ScrubRequest

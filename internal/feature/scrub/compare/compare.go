@@ -26,6 +26,8 @@ type Config struct {
 	Node  string // that has it
 	// Site has all other copies of this site, dead or alive, and Peers all peers that may have a copy.
 	Site, Peers []Other
+	// Leads is set at the owner, which compares its copy with the peers' on behalf of the site.
+	Leads bool
 	// Repair repairs the store's known damage, as far as it can.
 	Repair   func(ctx context.Context) error
 	Timeouts Timeouts
@@ -67,6 +69,9 @@ type Result struct {
 	Disputed uint64   `json:"disputed,omitempty"`
 	Where    []string `json:"where,omitempty"`
 
+	// Peers has what the comparison with each peer has found, by [Other].Short.
+	Peers map[string]Finding `json:"peers,omitempty"`
+
 	// Missed names the copies whose votes some blocks lack, in order.
 	Missed []string `json:"missed,omitempty"`
 
@@ -79,12 +84,20 @@ func (r Result) clone() Result {
 	return r
 }
 
+// miss records that some blocks were not compared with a copy.
+func (r *Result) miss(name string) {
+	if i, known := slices.BinarySearch(r.Missed, name); !known {
+		r.Missed = slices.Insert(slices.Clip(r.Missed), i, name)
+	}
+}
+
 // comparison is one call of [Run].
 type comparison struct {
 	store  *store.Store
 	self   string // its node
 	stages []stage
 	trust  *api.ScrubTrust
+	leads  bool
 
 	result    Result
 	bytesRead uint64 // for the current batch
@@ -99,34 +112,49 @@ type stage struct {
 
 // Run compares the blocks of a store with the directory's other copies, and repairs the blocks that those copies
 // outvote. An unproven block, which has no confirmed checksum yet, is proven if the votes allow it, and otherwise gets
-// a provisional checksum. A copy that does not answer is no error.
+// a provisional checksum. The owner then compares its copy with each peer's. A copy that does not answer is no error.
 func Run(ctx context.Context, c Config, o Options) (Result, error) {
-	if len(c.Site) == 0 && c.Store.Integrity().Totals().UnprovenBytes == 0 {
-		return o.From, nil
+	cmp := &comparison{store: c.Store, self: c.Node, stages: stagesOf(c), trust: o.Trust, leads: c.Leads, result: o.From}
+	if len(c.Site) > 0 || c.Store.Integrity().Totals().UnprovenBytes > 0 {
+		if err := cmp.vote(ctx, c, o); err != nil {
+			return cmp.result, err
+		}
 	}
-	cmp := &comparison{store: c.Store, self: c.Node, stages: stagesOf(c), trust: o.Trust, result: o.From}
-	for {
-		batch, next := cmp.nextBatch()
-		if len(batch) == 0 {
-			_, err := c.Store.Checkpoint(ctx) // commits the proofs
-			return cmp.result, err
-		}
-
-		cmp.result = cmp.result.clone() // o.Progress may have kept the previous result, which must not change
-		outvotedBefore := cmp.result.Outvoted
-		if err := cmp.compare(ctx, batch); err != nil {
-			return cmp.result, err
-		}
-		if cmp.result.Outvoted > outvotedBefore {
-			if err := c.Repair(ctx); err != nil {
+	for _, peer := range c.Peers {
+		// The standbys take a trusted peer's blocks too, or they would outvote the owner afterwards.
+		if c.Leads || (o.Trust != nil && o.Trust.Copy == peer.Short) {
+			if err := cmp.comparePeer(ctx, c, o, peer); err != nil {
 				return cmp.result, err
 			}
 		}
+	}
+	return cmp.result, nil
+}
 
-		cmp.result.Next = next
+// vote lets the copies vote on each block, batch by batch.
+func (c *comparison) vote(ctx context.Context, cfg Config, o Options) error {
+	for {
+		batch, next := c.nextBatch()
+		if len(batch) == 0 {
+			_, err := c.store.Checkpoint(ctx) // commits the proofs
+			return err
+		}
+
+		c.result = c.result.clone() // o.Progress may have kept the previous result, which must not change
+		outvotedBefore := c.result.Outvoted
+		if err := c.compare(ctx, batch); err != nil {
+			return err
+		}
+		if c.result.Outvoted > outvotedBefore {
+			if err := cfg.Repair(ctx); err != nil {
+				return err
+			}
+		}
+
+		c.result.Next = next
 		if o.Progress != nil {
-			if err := o.Progress(ctx, cmp.result, cmp.bytesRead); err != nil {
-				return cmp.result, err
+			if err := o.Progress(ctx, c.result, c.bytesRead); err != nil {
+				return err
 			}
 		}
 	}

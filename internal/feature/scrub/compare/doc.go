@@ -15,6 +15,15 @@
 // A copy that loses a vote stores the winning checksum. That makes its block bad, and the ordinary repair fetches the
 // bytes that match. So a crash in between is harmless, and the block is not served meanwhile.
 //
+// # Two sites
+//
+// A [Pair] compares a copy with one at another site, for the owner's scrub and for `mirror verify`. It goes through the
+// stored objects in pages, and sends one digest for each. Where that differs, the other copy lists its objects with their
+// digests, and for those that still differ it sends a print of each block. Only blocks with different prints make either
+// copy wait for the other. So the cost follows the stored data, however many snapshots show them.
+//
+// A block that is good at both sites is a [Finding], and is not put to a vote.
+//
 // # Independent votes
 //
 // A copy that has taken unproven blocks from another ([store.Origin]) may repeat its rot. So among equal weak votes, those
@@ -44,7 +53,7 @@
 // # Limits
 //
 //   - Good blocks always count as independent. If a block is reverted together with its checksum, and another copy is
-//     filled from it, the two copies outvote a third.
+//     filled from it, the two copies outvote a third of their site.
 //   - A site sees one copy of each peer. So the site can prove a wrong block that a peer has copied from it, although a
 //     standby or a replica of that peer has the right bytes.
 //   - If a block goes bad unnoticed, and the replay after a crash rewrites a part of it, the block is served as unproven

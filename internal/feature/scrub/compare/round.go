@@ -2,13 +2,12 @@ package compare
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"sync"
 
-	"tidemark/internal/base/fault"
+	"tidemark/internal/host/repair"
 	"tidemark/internal/store"
 )
 
@@ -34,7 +33,7 @@ func (r *round) run(ctx context.Context, blocks []store.Showing) error {
 	for _, s := range blocks {
 		offer, err := r.store.Integrity().Offer(s.Layer, s.Index, s.Blocks, store.OfferOptions{Depth: r.stage.depth, Protect: true})
 		switch {
-		case isGone(err):
+		case repair.IsGone(err):
 			r.result.Skipped += uint64(s.Blocks.Count())
 			continue
 		case err != nil:
@@ -55,16 +54,11 @@ func (r *round) run(ctx context.Context, blocks []store.Showing) error {
 	}
 
 	for i, s := range wanted {
-		if err := r.settle(s, ours[i]); err != nil && !isGone(err) {
+		if err := r.settle(s, ours[i]); err != nil && !repair.IsGone(err) {
 			return err
 		}
 	}
 	return nil
-}
-
-// isGone reports whether an error means that blocks were removed or cut off since they were named.
-func isGone(err error) bool {
-	return errors.Is(err, store.ErrNotFound) || (err != nil && fault.CodeOf(err) == fault.Usage)
 }
 
 // ask asks all voters at once.
@@ -266,9 +260,7 @@ func (r *round) count(missing []string) {
 	}
 	r.result.Skipped++
 	for _, name := range missing {
-		if i, known := slices.BinarySearch(r.result.Missed, name); !known {
-			r.result.Missed = slices.Insert(r.result.Missed, i, name)
-		}
+		r.result.miss(name)
 	}
 }
 
@@ -276,15 +268,38 @@ func (r *round) count(missing []string) {
 // their ranges, up to [whereMax] in all.
 func (r *round) report(s store.Showing, blocks store.BlockSet, table voteTable) {
 	r.result.Disputed += uint64(blocks.Count())
-	base := s.Index * s.ObjectSize
 	for from, to := range blocks.Runs() {
 		if len(r.result.Where) < whereMax {
-			firstByte := base + from*store.BlockSize
-			lastByte := base + to*store.BlockSize - 1
-			where := fmt.Sprintf("%s bytes %d-%d%s", s.Name, firstByte, lastByte, table.sides(from))
-			r.result.Where = append(r.result.Where, where)
+			r.result.Where = append(r.result.Where, rangeText(s, from, to)+table.sides(from))
 		}
 	}
+	if r.leads {
+		r.reportUnproven(s, blocks, table)
+	}
+}
+
+// reportUnproven adds the disputed blocks that are unproven here and differ at a peer to the finding about that peer.
+// [comparison.comparePeer] adds the good ones.
+func (r *round) reportUnproven(s store.Showing, disputed store.BlockSet, table voteTable) {
+	for i, v := range table.voices {
+		var blocks store.BlockSet
+		for block := range disputed.All() {
+			if votes := table.of(block); v.peer && votes[0].kind == weak && votes[i].kind >= weak && votes[i].sum != votes[0].sum {
+				blocks.Add(block)
+			}
+		}
+		if blocks != nil {
+			finding := r.result.Peers[v.name]
+			finding.Add(s, blocks)
+			r.result.setFinding(v.name, finding)
+		}
+	}
+}
+
+// rangeText names the blocks [from, to) of an object.
+func rangeText(s store.Showing, from, to uint64) string {
+	base := s.Index * s.ObjectSize
+	return fmt.Sprintf("%s bytes %d-%d", s.Name, base+from*store.BlockSize, base+to*store.BlockSize-1)
 }
 
 // prove makes the checksums of some blocks final, because the vote has confirmed them. ours is this copy's offer of

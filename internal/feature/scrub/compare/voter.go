@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host/repair"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/store/lineage"
 )
@@ -37,11 +38,20 @@ type Other struct {
 	Name  string // "node n2" or "site west"
 	Short string // see [repair.Source.Short]
 	Copy
+	Remote Remote // only a peer needs it
 }
 
-// Others returns sources as the other copies of a comparison.
-func Others(sources []*repair.Source) []Other {
-	return lists.Map(sources, func(s *repair.Source) Other { return Other{s.Name, s.Short(), s} })
+// Others returns sources as the other copies of a comparison. timeout bounds each request of a [Pair].
+func Others(sources []*repair.Source, timeout time.Duration) []Other {
+	return lists.Map(sources, func(s *repair.Source) Other {
+		remote := s.Remote()
+		remote.To = api.TargetFunc(func(ctx context.Context, call api.Call) error {
+			ctx, cancel := context.WithTimeout(ctx, timeout)
+			defer cancel()
+			return s.Send(ctx, call)
+		})
+		return Other{Name: s.Name, Short: s.Short(), Copy: s, Remote: remote}
+	})
 }
 
 // place names an object between copies.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -467,15 +466,6 @@ func (s *Source) requestParts(ctx context.Context, parts *rpc.Series, remaining 
 		}
 	}
 	return nil
-}
-
-// FetchBlocks requests blocks of an object, for a repair.
-func (s *Source) FetchBlocks(ctx context.Context, r api.VerifyContentRequest) (store.ObjectCopy, error) {
-	content, err := fetch(ctx, s, api.VerifyContent, r, objectID{}, store.ObjectSizeMax, func(int) {})
-	if err == nil && !slices.Equal(content.Blocks, r.Blocks) {
-		err = fault.New(fault.Corrupt, "site %s did not send the requested blocks of object %d", s.Site, r.Index)
-	}
-	return content, err
 }
 
 // FetchOutline requests the source's metadata, for a verification.

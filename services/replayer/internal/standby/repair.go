@@ -11,9 +11,12 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
+	"tidemark/internal/host/repair"
 	"tidemark/internal/mirror/link"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
+	"tidemark/internal/store/lineage"
 	"tidemark/services/replayer/internal/follow"
 )
 
@@ -34,6 +37,10 @@ var errDamaged = errors.New("the copy is damaged")
 
 // ErrNoSpaceForBoth is why a diverged copy is not replaced.
 var ErrNoSpaceForBoth = errors.New("it has writes that the directory has lost, so it stays until the disk has space for a second copy")
+
+// ErrOwnerDamaged is why a copy is not deleted to make room for its replacement.
+var ErrOwnerDamaged = errors.New("it may have the only good copy of the owner's damaged blocks, " +
+	"so it stays until those are repaired or overwritten, or the disk has space for a second copy")
 
 // Lanes limit how many copies a node fills at a time. These transfers stay inside the site, so they do not wait in its
 // sync queue.
@@ -176,7 +183,7 @@ func (rp *Repairer) swap(ctx context.Context, staging *store.Store, old *follow.
 }
 
 // freeSpace deletes the old files when the disk has no space for two copies, provided that the owner has all their
-// writes.
+// writes, and can read them.
 func (rp *Repairer) freeSpace(ctx context.Context) error {
 	old, err := openOld(rp.dir.Directory)
 	if err != nil {
@@ -193,11 +200,49 @@ func (rp *Repairer) freeSpace(ctx context.Context) error {
 		// The old files have writes that the owner lacks, so they stay. The staging copy then cannot be finished, and
 		// would only keep the disk full.
 		return errors.Join(ErrNoSpaceForBoth, store.DropStaging(rp.dir.Service.FS, rp.dir.Folder()))
+	case old != nil:
+		if err := rp.checkOwner(ctx); errors.Is(err, ErrOwnerDamaged) {
+			return errors.Join(err, store.DropStaging(rp.dir.Service.FS, rp.dir.Folder()))
+		} else if err != nil {
+			return err
+		}
 	}
 	if err := store.Destroy(rp.dir.Service.FS, rp.dir.Folder()); !errors.Is(err, store.ErrNotFound) {
 		return err
 	}
 	return nil
+}
+
+// checkOwner makes the owner read all its blocks, and fails with [ErrOwnerDamaged] if any are left bad. Of an owner of
+// release 0.6.0, only the damage counts that it knows already.
+func (rp *Repairer) checkOwner(ctx context.Context) error {
+	checkKnown := func() error {
+		status, err := rp.heads.queryOwner(ctx)
+		if err == nil && status.DamagedBlocks > 0 {
+			return ErrOwnerDamaged
+		}
+		return err
+	}
+	if err := checkKnown(); err != nil {
+		return err
+	}
+
+	s := rp.dir.Service
+	owner := repair.Remote{Site: s.Node.Site.UUID, To: api.TargetFunc(func(ctx context.Context, call api.Call) error {
+		ctx, cancel := context.WithTimeout(ctx, rp.dir.Timeouts.VerifyRequest)
+		defer cancel()
+		return api.ToHost(s.Bus.Conn(), rp.dir.ID).Send(ctx, call)
+	})}
+	_, _, err := owner.Exact(ctx, lineage.History{}) // to learn its level
+	for at := (store.Cursor{}); err == nil && owner.HasPages() && at != repair.End(); {
+		var page repair.PageReply
+		page, err = owner.Page(ctx, repair.PageRequest{Depth: store.ReadAll, After: at, UpTo: repair.End()})
+		at = page.Reached
+	}
+	if err != nil {
+		return noOwner(err)
+	}
+	return checkKnown()
 }
 
 // copyResyncNumber records the owner's last resync as done in r. Otherwise the copy would repeat that resync when it

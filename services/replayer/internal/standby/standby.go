@@ -174,7 +174,7 @@ func (sb *Standby) keepOpen(ctx context.Context) {
 			sb.health.setBlocked(cause)
 			waits = errors.Is(cause, errUnavailable)
 			// The disk has no room for a new copy next to the old one. Each rebuild briefly fills it, so wait longer.
-			if errors.Is(cause, ErrNoSpaceForBoth) {
+			if errors.Is(cause, ErrNoSpaceForBoth) || errors.Is(cause, ErrOwnerDamaged) {
 				sb.health.set(events.CopyFaulty, cause)
 				wait.Sleep(ctx, sb.Dir.Timeouts.StuckBackoff)
 			}

@@ -1,43 +1,17 @@
 package verify
 
 import (
+	"tidemark/internal/feature/scrub/compare"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
 
-// digestPair holds both sides' digests of an object at the same version.
-type digestPair struct {
-	local, source store.ObjectDigest
-	aligned       bool // false if this copy passed the source's version without ever having it
-}
-
-// equal reports whether both sides show the same, and have no bad block. It needs no digests of single blocks from the
-// source: a block that is bad only there changes the digest of the content.
-func (m *digestPair) equal() bool {
-	return m.aligned && m.local.Content == m.source.Content && m.local.Bad.Count() == 0
-}
-
-// differing returns, in order, the blocks that differ or are bad. Both sides describe the same number of blocks.
-func (m *digestPair) differing() (blocks []uint64) {
-	for i, digest := range m.local.Blocks {
-		if digest != m.source.Blocks[i] || m.local.Bad.Has(uint64(i)) {
-			blocks = append(blocks, uint64(i))
-		}
-	}
-	return blocks
-}
-
-// states returns the states of a block at both sides.
-func (m *digestPair) states(block uint64) states {
-	return states{m.local.State(block), m.source.State(block)}
-}
-
-// damaged returns which side has the damage in an object that differs between the replica and its source: the replica,
-// the source, or both. It returns unknown if no differing block has a state that tells.
-func (m *digestPair) damaged() api.DamagedSide {
+// damagedSide returns which side has the damage in a difference between the replica and its source: the replica, the
+// source, or both. It returns unknown if no block has a state that tells.
+func damagedSide(d compare.Difference) api.DamagedSide {
 	var replica, source bool
-	for _, block := range m.differing() {
-		here, there := m.states(block).damaged()
+	for _, sides := range d.Sides() {
+		here, there := states{sides[0].State, sides[1].State}.damaged()
 		replica = replica || here
 		source = source || there
 	}
@@ -52,11 +26,10 @@ func (m *digestPair) damaged() api.DamagedSide {
 	return api.DamagedUnknown
 }
 
-// needing returns the blocks that differ between the replica and its source and whose repair is r, or nil if there are
-// none.
-func (m *digestPair) needing(r remedy) (blocks store.BlockSet) {
-	for _, block := range m.differing() {
-		if m.states(block).remedy() == r {
+// needing returns the blocks of a difference whose repair is r.
+func needing(d compare.Difference, r remedy) (blocks store.BlockSet) {
+	for block, sides := range d.Sides() {
+		if (states{sides[0].State, sides[1].State}).remedy() == r {
 			blocks.Add(block)
 		}
 	}

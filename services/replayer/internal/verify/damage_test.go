@@ -3,17 +3,8 @@ package verify
 import (
 	"testing"
 
-	"tidemark/internal/base/fault"
 	"tidemark/internal/store"
 )
-
-// A source that describes more blocks than an object has is no reason to repair anything, nor to fail altogether.
-func TestDigestOfBlocksThatAreNone(t *testing.T) {
-	c := comparison{view: &view{objectSize: store.BlockSize}}
-	if err := c.checkBlocks(&store.ObjectDigest{Blocks: make([]store.Digest, 200)}); fault.CodeOf(err) != fault.Corrupt {
-		t.Errorf("accepted from a source that cannot be: %v", err)
-	}
-}
 
 func TestDamagedSideAndRemedy(t *testing.T) {
 	const hole, good, unproven, bad = store.BlockHole, store.BlockGood, store.BlockUnproven, store.BlockBad

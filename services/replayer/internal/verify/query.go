@@ -8,6 +8,8 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host/repair"
+	"tidemark/internal/mirror/bandwidth"
 	"tidemark/internal/proto/api"
 	"tidemark/services/replayer/internal/follow"
 )
@@ -22,8 +24,8 @@ const (
 	laggingRetryDelay = 20 * time.Millisecond
 )
 
-// queryFunc sends one request to a source. The reply describes the source's state at or after the returned position.
-type queryFunc func(ctx context.Context, src *follow.Source) (at events.Position, err error)
+// queryFunc sends one request to the source. The reply describes the source's state at or after the returned position.
+type queryFunc func(ctx context.Context) (at events.Position, err error)
 
 // queryAhead calls send to fetch a state of the source that the replica has not passed yet, so that the replica can be
 // compared when its replay reaches that state. try counts the caller's attempts. The first attempts rely on the
@@ -37,7 +39,7 @@ func (v *verification) queryAhead(ctx context.Context, try int, send queryFunc) 
 		}
 		// The source is unreachable. The replay must not wait for it to return.
 	}
-	_, err = v.query(ctx, send)
+	_, err = send(ctx)
 	return func() {}, err
 }
 
@@ -49,7 +51,7 @@ func (v *verification) queryPaused(ctx context.Context, send queryFunc) (release
 	defer cancel()
 	at, release := v.own.Store.PauseApply()
 	for {
-		remote, err := v.query(ctx, send)
+		remote, err := send(ctx)
 		if err == nil && remote < at {
 			err = sleep(ctx, laggingRetryDelay)
 			if err == nil {
@@ -72,24 +74,24 @@ func sleep(ctx context.Context, d time.Duration) error {
 
 // query calls send with the current source. It retries for up to v.silence while the source is unreachable, and
 // indefinitely while the copy is paused.
-func (v *verification) query(ctx context.Context, send queryFunc) (at events.Position, err error) {
+func (v *verification) query(ctx context.Context, send func(*follow.Source) error) (err error) {
 	started := time.Now()
 	for {
 		var src *follow.Source
 		if src, err = v.status.Source(); err == nil {
-			at, err = send(ctx, src)
+			err = send(src)
 		}
 		switch {
 		case err == nil:
-			return at, nil
+			return nil
 		case ctx.Err() != nil:
-			return 0, ctx.Err()
+			return ctx.Err()
 		case errors.Is(err, follow.ErrPaused):
 			started = time.Now()
 		case !isTransient(err):
-			return 0, err
+			return err
 		case time.Since(started) > v.silence:
-			return 0, fault.New(fault.Timeout, "the source did not answer for %s: %w", v.silence, err)
+			return fault.New(fault.Timeout, "the source did not answer for %s: %w", v.silence, err)
 		}
 		wait.Sleep(ctx, 10*laggingRetryDelay)
 	}
@@ -109,44 +111,35 @@ func isTransient(err error) bool {
 	}
 }
 
-// await waits for done, a channel that the replay closes on reaching some state at or before the position upTo. It
-// returns true when done is closed, and false once the copy has applied everything up to upTo without that. It fails if
-// the source is silent for v.silence.
-func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo events.Position) (closed bool, err error) {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
-	silenceStart := time.Now()
-	for {
-		changed := v.own.Applier.Changed()
-		passed := v.own.Applier.Marks().Applied.Position >= upTo
-		if wait.Fired(done) {
-			return true, nil
+// await polls done until it returns true. It fails if the source is silent for v.silence.
+func (v *verification) await(ctx context.Context, done func() bool) error {
+	delay := wait.Backoff{First: time.Millisecond, Max: 10 * laggingRetryDelay}
+	for silenceStart := time.Now(); !done(); {
+		quiet := time.Duration(v.status.Lag(time.Now()).SilentFor * float64(time.Second))
+		if v.status.IsHalted() {
+			silenceStart = time.Now()
 		}
-		if passed {
-			return false, nil
+		if min(quiet, time.Since(silenceStart)) > v.silence {
+			return fault.New(fault.Timeout, "no message from the source for %s", quiet.Round(time.Second))
 		}
-		select {
-		case <-done:
-		case <-changed:
-		case <-tick.C:
-			quiet := time.Duration(v.status.Lag(time.Now()).SilentFor * float64(time.Second))
-			if v.status.IsHalted() {
-				silenceStart = time.Now()
-			}
-			if min(quiet, time.Since(silenceStart)) > v.silence {
-				return false, fault.New(fault.Timeout, "no message from the source for %s", quiet.Round(time.Second))
-			}
-		case <-ctx.Done():
-			return false, ctx.Err()
+		if err := sleep(ctx, delay.Next()); err != nil {
+			return err
 		}
 	}
+	return nil
 }
 
-// overBulk returns the target for requests for digests, which use the link's bulk connection.
-func overBulk(s *follow.Source) api.Target {
-	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
-		ctx, cancel := s.RequestContext(ctx, s.Timeouts.VerifyRequest)
-		defer cancel()
-		return api.ToHost(s.Link.Bulk.Conn(), s.Directory).Send(ctx, call)
-	})
+// remote returns the source as the other side of the comparison. Its requests use the link's bulk connection, and are
+// repeated as by [verification.query].
+func (v *verification) remote() *repair.Remote {
+	send := func(ctx context.Context, call api.Call) error {
+		return v.query(ctx, func(s *follow.Source) error {
+			ctx, cancel := s.RequestContext(ctx, s.Timeouts.VerifyRequest)
+			defer cancel()
+			v.sourceSite = s.Site
+			v.lane = s.Link.SyncLane
+			return api.ToHost(s.Link.Bulk.Conn(), s.Directory).Send(ctx, call)
+		})
+	}
+	return &repair.Remote{To: api.TargetFunc(send), Site: v.dir.Service.Node.Site.UUID, Lane: func() *bandwidth.Lane { return v.lane }}
 }

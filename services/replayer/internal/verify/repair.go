@@ -4,15 +4,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/prose"
+	"tidemark/internal/feature/scrub/compare"
+	"tidemark/internal/host/repair"
 	"tidemark/internal/host/source"
-	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
-	"tidemark/services/replayer/internal/follow"
 )
 
 const (
@@ -20,192 +19,137 @@ const (
 	repairTries = 3
 	// overwriteTries limits the attempts to meet the source at one version of an object that is changing.
 	overwriteTries = 20
-	// offeredMax bounds the blocks that one request offers to the source.
-	offeredMax = 64
 )
 
-// repairObject repairs the blocks in which the digests m differ, at the replica or at the source, and compares the
-// object again. It tries a few times, because the object may be written meanwhile. It returns why the object still
-// differs, or "" if both sides are now equal.
-func (c *comparison) repairObject(ctx context.Context, m digestPair) (why prose.Text, err error) {
+// repairObject repairs a difference, at the replica or at the source, and compares its blocks again. It tries a few
+// times, because the object may be written meanwhile. It returns what is left, and why. why is empty if nothing is.
+func (v *verification) repairObject(ctx context.Context, d compare.Difference) (left compare.Difference, why prose.Text, err error) {
 	for range repairTries {
-		failure := c.applyRemedies(ctx, &m)
+		failure := errors.Join(v.overwrite(ctx, d), v.recognise(ctx, d), v.offer(ctx, d))
 		if fault.CodeOf(failure) == fault.Timeout {
-			return "", failure
+			return d, "", failure
 		}
-		// Compare again. true makes both sides read the object, instead of using remembered digests.
-		if m, err = c.align(ctx, nil, true); err != nil {
-			return "", err
+		if d, err = v.pair.Again(ctx, d); err != nil || d.Blocks == nil {
+			return d, "", err
 		}
-		blocks := m.differing()
+		why = prose.Plain(states{d.Ours.States[0], d.Theirs.States[0]}.obstacle())
 		switch {
-		case !m.aligned:
-			return "its versions differ from the source's; " + needsResync(), nil
-		case len(blocks) == 0:
-			return "", nil
 		case errors.Is(failure, store.ErrNotRepairable):
-			return prose.Sprintf("%v; %s", failure, needsResync()), nil
+			return d, prose.Sprintf("%v; %s", failure, needsResync()), nil
 		case failure != nil:
 			why = prose.Of(failure)
-		// All differing blocks are good here and unproven at the source. No repair may replace them, so do not try
-		// again.
-		case m.needing(leave).Count() == len(blocks):
-			return prose.Plain(m.states(blocks[0]).obstacle()), nil
-		default:
-			why = prose.Plain(m.states(blocks[0]).obstacle())
+		case needing(d, leave).Count() == d.Blocks.Count(): // no repair may replace them, so do not try again
+			return d, why, nil
 		}
 	}
-	return why, nil
+	return d, why, nil
 }
 
-// applyRemedies repairs each block in which the digests m differ. Depending on the block's states at the two sides, the
-// replica takes the source's block, takes it only after a check, or offers its own block to the source. All three kinds
-// of repair are tried, even if one fails.
-func (c *comparison) applyRemedies(ctx context.Context, m *digestPair) error {
-	here, err := c.layer()
+// fetch requests some blocks of a difference from the source, with their data. It leaves out those that have become
+// unproven there since they were compared, because that changes their remedy.
+func (v *verification) fetch(ctx context.Context, d compare.Difference, blocks store.BlockSet) (store.Offer, error) {
+	wanted := d.Showing
+	wanted.Blocks = blocks
+	offers, err := v.source.Offers(ctx, store.ReadData, wanted)
+	if err != nil || len(offers) != 1 {
+		return store.Offer{}, cmp.Or(err, store.ErrNotFound)
+	}
+	unproven := func(o store.Offer) (blocks store.BlockSet) {
+		for b := range o.All() {
+			if b.State == store.BlockUnproven {
+				blocks.Add(b.Block)
+			}
+		}
+		return blocks
+	}
+	return offers[0].Only(blocks.Except(unproven(offers[0]).Except(unproven(d.Theirs)))), nil
+}
+
+// overwrite replaces those blocks of a difference for which the source's data are to be trusted.
+func (v *verification) overwrite(ctx context.Context, d compare.Difference) (err error) {
+	for blocks := range needing(d, overwrite).Chunks(repair.DataBlocksMax) {
+		err = store.ErrChanged
+		for try := 0; try <= overwriteTries && errors.Is(err, store.ErrChanged); try++ {
+			err = v.overwriteOnce(ctx, d, blocks, try)
+		}
+		if err != nil {
+			break
+		}
+	}
+	return err
+}
+
+// overwriteOnce fetches some blocks, and writes them once the replica has the object at the same version as the source.
+// It fails with [store.ErrChanged] if the replica is past that version.
+func (v *verification) overwriteOnce(ctx context.Context, d compare.Difference, blocks store.BlockSet, try int) error {
+	var fetched store.Offer
+	release, err := v.queryAhead(ctx, try, func(ctx context.Context) (at events.Position, err error) {
+		fetched, err = v.fetch(ctx, d, blocks)
+		return fetched.AtLeast, err
+	})
 	if err != nil {
 		return err
 	}
-	return errors.Join(c.overwrite(ctx, here, m), c.recognise(ctx, here, m), c.offer(ctx, here, m.needing(offer)))
+	return v.write(ctx, d, &fetched, func(ctx context.Context) (store.Repaired, error) {
+		// queryAhead may have paused the replay. It resumes as late as possible, so that it does not pass the fetched
+		// version before Overrule waits for that version.
+		release()
+		return v.own.Store.Integrity().Overrule(ctx, fetched)
+	})
 }
 
-// layer returns the uppermost layer of the image or snapshot that is being compared. That layer has the same number at
-// the replica and at the source.
-func (c *comparison) layer() (store.ReferencedLayer, error) {
-	for _, l := range c.own.Store.Integrity().Layers() {
-		if l.View == c.view.View {
-			return l, nil
-		}
-	}
-	return store.ReferencedLayer{}, fmt.Errorf("%v: %w", c.view.View, store.ErrNotFound)
-}
-
-// contentRequest returns the request for some blocks of the object. Its bitmap has a bit for each block of the object.
-func (c *comparison) contentRequest(blocks store.BlockSet) api.VerifyContentRequest {
-	objectBlocks := c.view.objectSize / store.BlockSize
-	words := make([]uint64, (objectBlocks+63)/64)
-	copy(words, blocks)
-	return api.VerifyContentRequest{VerifyObjectRequest: c.request(), Blocks: words}
-}
-
-// fetch requests the given blocks of the object from the source, for a repair of the local layer here. m has the
-// digests and block states from the comparison. Blocks whose data no longer match those digests have been written
-// since, and are left out. So the states in m still hold for the returned blocks.
-func (c *comparison) fetch(
-	ctx context.Context, src *follow.Source, here store.ReferencedLayer, m *digestPair, blocks store.BlockSet,
-) (store.Offer, error) {
-	content, err := src.FetchBlocks(ctx, c.contentRequest(blocks))
-	if err != nil {
-		return store.Offer{}, err
-	}
-	showing := store.Showing{Layer: here.Layer, Owner: here.Owner, ObjectSize: here.ObjectSize, Index: c.index}
-	fetched, err := store.UnprovenOffer(showing, content)
-	if err != nil {
-		return store.Offer{}, err
-	}
-
-	var unchanged store.BlockSet
-	i := 0
-	for b := range fetched.All() {
-		if store.BlockDigests(nil, b.Data)[0] == m.source.Blocks[b.Block] {
-			unchanged.Add(b.Block)
-		}
-		if m.source.State(b.Block) != store.BlockUnproven {
-			fetched.States[i] = store.BlockGood
-		}
-		i++
-	}
-	return fetched.Only(unchanged), nil
-}
-
-// overwrite replaces those differing blocks in m for which the source's data are to be trusted. It fetches them, and
-// writes them into the local layer here once the replica has the object at the same version as the source. If the
-// object has changed in between, it tries again.
-func (c *comparison) overwrite(ctx context.Context, here store.ReferencedLayer, m *digestPair) error {
-	blocks := m.needing(overwrite)
-	if blocks == nil {
-		return nil
-	}
-	for try := 0; ; try++ {
-		var fetched store.Offer
-		release, err := c.queryAhead(ctx, try, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
-			fetched, err = c.fetch(ctx, src, here, m, blocks)
-			return fetched.AtLeast, err
-		})
-		if err != nil {
-			return err
-		}
-		err = c.write(ctx, here, &fetched, func(ctx context.Context) (store.Repaired, error) {
-			// queryAhead may have paused the replay. It resumes as late as possible, so that it does not pass the fetched
-			// version before Overrule waits for that version.
-			release()
-			return c.own.Store.Integrity().Overrule(ctx, fetched)
-		})
-		if !errors.Is(err, store.ErrChanged) || try == overwriteTries {
-			return err
-		}
-	}
-}
-
-// write calls take, which writes the fetched blocks into the local layer here, and then records the repaired blocks.
-// take may have to wait until the replica reaches the blocks' version. write cancels that wait if the source falls
-// silent, or if the replay passes that version without the object getting it, as happens in a quarantined image.
-func (c *comparison) write(
-	ctx context.Context, here store.ReferencedLayer, fetched *store.Offer, take func(context.Context) (store.Repaired, error),
+// write calls take, which writes the fetched blocks of a difference, and then records the repaired blocks. take may
+// have to wait until the replica reaches the blocks' version. write cancels that wait if the source falls silent, or if
+// the replay passes that version without the object getting it, as happens in a quarantined image.
+func (v *verification) write(
+	ctx context.Context, d compare.Difference, fetched *store.Offer, take func(context.Context) (store.Repaired, error),
 ) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
-		_, err := c.await(ctx, nil, fetched.AtMost)
+		err := v.await(ctx, func() bool { return v.own.Applier.Marks().Applied.Position >= fetched.AtMost })
 		cancel(cmp.Or(err, store.ErrChanged))
 	}()
 	repaired, err := take(ctx)
-	c.own.Repairs.Record(source.RepairedBy(here, fetched, repaired, "site "+c.sourceSite))
+	layer := store.ReferencedLayer{Name: d.Name, ObjectSize: d.ObjectSize}
+	v.own.Repairs.Record(source.RepairedBy(layer, fetched, repaired, "site "+v.sourceSite))
 	if errors.Is(err, context.Canceled) {
 		return context.Cause(ctx)
 	}
 	return err
 }
 
-// recognise repairs those blocks in m that are bad at the replica and unproven (without a checksum) at the source. It
-// takes the source's data only if they pass the replica's checksum for the block, or if the bad block never had a
-// checksum.
-func (c *comparison) recognise(ctx context.Context, here store.ReferencedLayer, m *digestPair) error {
-	blocks := m.needing(recognise)
-	if blocks == nil {
-		return nil
-	}
-	var fetched store.Offer
-	_, err := c.query(ctx, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
-		fetched, err = c.fetch(ctx, src, here, m, blocks)
-		return 0, err
-	})
-	if err != nil {
-		return err
-	}
-	integrity := c.own.Store.Integrity()
-	// Repair touches only blocks that are recorded as damaged. Making an offer reads the blocks, and so records
-	// that.
-	if _, err := integrity.Offer(here.Layer, c.index, blocks, store.OfferOptions{Depth: store.ReadAll}); err != nil {
-		return err
-	}
-	trust := store.Trust{Exact: source.AllVersions(c.own.Store), LastResort: true, Unproven: true}
-	return c.write(ctx, here, &fetched, func(ctx context.Context) (store.Repaired, error) { return integrity.Repair(ctx, trust, fetched) })
-}
-
-// offer tells the source that the given blocks of the object are bad there, and sends it the replica's data for them,
-// from the local layer here.
-func (c *comparison) offer(ctx context.Context, here store.ReferencedLayer, blocks store.BlockSet) error {
-	for chunk := range blocks.Chunks(offeredMax) {
-		ours, err := c.own.Store.Integrity().Offer(here.Layer, c.index, chunk, store.OfferOptions{Depth: store.ReadData})
+// recognise repairs those blocks of a difference that are bad at the replica and unproven (without a checksum) at the
+// source. It takes the source's data only if they pass the replica's checksum for the block, or if the bad block never
+// had a checksum.
+func (v *verification) recognise(ctx context.Context, d compare.Difference) error {
+	integrity := v.own.Store.Integrity()
+	trust := store.Trust{Exact: source.AllVersions(v.own.Store), LastResort: true, Unproven: true}
+	for blocks := range needing(d, recognise).Chunks(repair.DataBlocksMax) {
+		fetched, err := v.fetch(ctx, d, blocks)
 		if err != nil {
 			return err
 		}
-		_, err = c.query(ctx, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
-			err = source.VerifyRepair.Do(ctx, overBulk(src), source.VerifyRepairRequest{Site: c.site(), Offer: ours})
-			return 0, err
-		})
+		// Repair touches only blocks that are recorded as damaged. Making an offer reads the blocks, and so records that.
+		if _, err := integrity.Offer(d.Layer, d.Index, blocks, store.OfferOptions{Depth: store.ReadAll}); err != nil {
+			return err
+		}
+		take := func(ctx context.Context) (store.Repaired, error) { return integrity.Repair(ctx, trust, fetched) }
+		if err := v.write(ctx, d, &fetched, take); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// offer tells the source which blocks of a difference are bad there, and sends it the replica's data for them.
+func (v *verification) offer(ctx context.Context, d compare.Difference) error {
+	for blocks := range needing(d, offer).Chunks(repair.DataBlocksMax) {
+		ours, err := v.own.Store.Integrity().Offer(d.Layer, d.Index, blocks, store.OfferOptions{Depth: store.ReadData})
 		if err != nil {
+			return err
+		}
+		if err := source.VerifyRepair.Do(ctx, v.source.To, source.VerifyRepairRequest{Site: v.source.Site, Offer: ours}); err != nil {
 			return err
 		}
 	}

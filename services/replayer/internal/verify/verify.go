@@ -1,18 +1,15 @@
-// Package verify compares a replica with its source on request, while both continue to change. It compares each object
-// at the same version on both sides, and the metadata (the outline) at the same position. It reports the differences
-// and which side is damaged, and repairs either side if requested.
-//
-// A view is one image or one snapshot, and a row is the objects with one index in all views. Content is compared as
-// views show it. Layers are not compared, because each copy merges them at a different time. But both sides go row by
-// row and remember the digests of the blocks that they have read ([store.Digester]), so each reads what it stores once.
+// Package verify is `mirror verify`: it compares a replica with its source on request, while both continue to change. It
+// compares the metadata (the outline) at one position, and the blocks with a thorough [compare.Pair]. It reports the
+// differences and which side is damaged, and repairs either side if requested.
 package verify
 
 import (
+	"bytes"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,7 +18,12 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/scrub/compare"
+	"tidemark/internal/host"
+	"tidemark/internal/host/repair"
+	"tidemark/internal/host/source"
 	"tidemark/internal/job"
+	"tidemark/internal/mirror/bandwidth"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
@@ -32,34 +34,20 @@ import (
 // mismatchesListedMax limits the mismatches that a verification lists. All are counted.
 const mismatchesListedMax = 1000
 
-// Verifier compares a directory's copy with its source on request, and retains the last result.
+// Verifier compares a directory's copy with its source on request.
 type Verifier struct {
 	dir    *follow.Directory
 	status *follow.Status
 	busy   atomic.Bool
-	last   atomic.Pointer[Result]
 }
 
 // New returns the verifier of a directory.
 func New(dir *follow.Directory, status *follow.Status) *Verifier {
-	vr := &Verifier{dir: dir, status: status}
-	vr.last.Store(loadResult(dir.Service.FS, dir.Folder()))
-	return vr
+	return &Verifier{dir: dir, status: status}
 }
 
 // Running reports whether a verification is running.
 func (vr *Verifier) Running() bool { return vr.busy.Load() }
-
-// Last returns the result of the last verification, or nil if there is none or a resync has replaced the copy since. A
-// result from before this node acquired the directory is known only if it had differences, because only such results
-// are saved.
-func (vr *Verifier) Last() *Result {
-	last := vr.last.Load()
-	if last != nil && last.isOfReplacedCopy(vr.dir.Service.FS, vr.dir.Folder()) {
-		return nil
-	}
-	return last
-}
 
 // Verify compares the copy with its source. Only one verification runs at a time.
 func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRequest, progress func(rpc.Progress)) (api.Verified, error) {
@@ -91,8 +79,11 @@ func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRe
 	if r.SilenceSeconds > 0 && r.SilenceSeconds < v.silence.Seconds() {
 		v.silence = time.Duration(r.SilenceSeconds * float64(time.Second))
 	}
-	v.name = rand.Text()
-	v.digester = own.Store.NewDigester()
+	v.source = v.remote()
+	v.pair = compare.Pair{
+		Store: own.Store, Other: v.source, Thorough: true,
+		Await: v.await, Found: v.report, Read: v.countRead, Skip: v.skips,
+	}
 	v.pace = job.NewMeter(job.Rule{}, v.limit)
 	v.found.Mismatches = []api.Mismatch{}
 
@@ -110,24 +101,11 @@ func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRe
 		return api.Verified{}, fmt.Errorf("verify %s: %w", vr.dir.Name, err)
 	}
 
-	result := Result{At: time.Now(), Mismatches: v.found.MismatchesTotal - v.found.Repaired, Bytes: v.damaged}
-	if err := result.save(vr.dir.Service.FS, vr.dir.Folder()); err != nil {
-		vr.dir.Log.Warn("the result of a verification cannot be saved, so a restart forgets it", "error", err)
-	} else {
-		result.stored = result.Mismatches > 0 // save keeps a file only if differences remain
-	}
-	vr.last.Store(&result)
+	vr.dir.Scrubs.Known.Verified(v.peer(), v.found.MismatchesTotal-v.found.Repaired, v.damaged, v.undecided, !v.pair.Incomplete)
 	return v.found, nil
 }
 
-// verification is one comparison of this copy with its source, while both continue to change.
-//
-// An object's version identifies the entry that last changed it, so two copies of an object with the same version must
-// be equal, whatever the positions of their stores. The source reports an object's current digest and version. This
-// copy, which lags, waits until it has exactly that version, and compares then ([store.Digester.DigestAt]). If it is
-// already past that version because the reply was slow, it repeats the request, and after a few attempts pauses its own
-// replay during the request. So every comparison terminates. Metadata are compared in the same way, at the end of one
-// message.
+// verification is one comparison of this copy with its source.
 type verification struct {
 	dir      *follow.Directory
 	status   *follow.Status
@@ -135,18 +113,32 @@ type verification struct {
 	repair   bool
 	silence  time.Duration // how long the source may fail to answer
 	progress func(rpc.Progress)
-	name     string // by which the source remembers what it has read for it
-	digester *store.Digester
-	views    []*view
+	source   *repair.Remote
+	pair     compare.Pair
 	meter    *follow.Meter // the progress, which the status shows like that of a sync
 	pace     *job.Meter
 
+	// These two are as of the last request.
 	sourceSite string
+	lane       *bandwidth.Lane
 
-	mu      sync.Mutex // protects the fields below
-	found   api.Verified
-	damaged uint64 // bytes that differ and were not repaired
-	total   uint64 // estimated number of objects to compare
+	quarantined map[events.ImageID]bool // at either side
+	damaged     uint64                  // bytes that differ and were not repaired
+	undecided   compare.Finding         // those of them that no checksum decides
+
+	mu    sync.Mutex // protects the fields below while objects are read
+	found api.Verified
+	done  rpc.Progress // in stored objects
+}
+
+// peer returns the name under which scrubs know the source.
+func (v *verification) peer() string {
+	for _, p := range v.own.Repairs.Others.Peers() {
+		if p.Peer.Site == v.sourceSite {
+			return p.Short()
+		}
+	}
+	return v.sourceSite
 }
 
 // ending returns the job's outcome. The job has failed if a difference remains.
@@ -171,8 +163,11 @@ func (v *verification) summary(err error) string {
 		v.found.Objects, v.found.Position, v.found.MismatchesTotal, v.found.Repaired)
 }
 
-// run compares the metadata, and then the objects.
+// run compares the metadata, and then the blocks.
 func (v *verification) run(ctx context.Context) error {
+	if _, _, err := v.source.Exact(ctx, host.HistoryOf(v.own.Store)); err != nil { // to learn the source's level
+		return err
+	}
 	outline, err := v.compareOutline(ctx)
 	if err != nil {
 		return err
@@ -180,21 +175,13 @@ func (v *verification) run(ctx context.Context) error {
 	v.found.Position = outline.Mark.Position
 	v.found.Images = len(outline.Images)
 	v.found.Snapshots = len(outline.Snapshots)
-	v.views = viewsOf(outline)
-	for _, image := range v.own.Store.QuarantinedImages() {
-		v.skipQuarantined(image.ID, api.DamagedReplica, "it is quarantined here; "+needsResync())
-	}
-	v.views = slices.DeleteFunc(v.views, func(w *view) bool { return w.skipped.Load() })
-
-	objects, bytes, err := v.count(ctx)
-	if err != nil {
+	if err := v.skipQuarantined(ctx, outline); err != nil {
 		return err
 	}
-	v.total = objects
-	v.meter = follow.NewJobMeter(bytes)
+	v.meter = follow.NewJobMeter(v.count(ctx))
 	v.status.Jobs.Meter.Store(v.meter)
 
-	if err := v.compareObjects(ctx); err != nil {
+	if err := v.pair.Run(ctx, store.Cursor{}); err != nil {
 		return err
 	}
 	if v.repair && v.found.MismatchesTotal > 0 {
@@ -203,55 +190,151 @@ func (v *verification) run(ctx context.Context) error {
 	return err
 }
 
-// count returns the number of objects in the views, and the stored bytes that they show.
-func (v *verification) count(ctx context.Context) (objects, bytes uint64, err error) {
-	reader := v.own.Store.Reader()
-	views := v.storeViews()
-	for index, having := range reader.ObjectsOf(views, 0) {
-		if ctx.Err() != nil {
-			break
+// count counts the objects that this copy stores, and those that its images and snapshots show. It returns their bytes.
+func (v *verification) count(ctx context.Context) (stored uint64) {
+	in := v.own.Store.Integrity()
+	layers := in.Layers()
+	shown := map[store.LayerID]bool{} // the layers that have the current index
+	countRow := func() {
+		for _, l := range layers {
+			shown[l.Layer] = shown[l.Layer] || shown[l.Below]
+			if shown[l.Layer] && l.View != (store.View{}) {
+				v.found.Objects++
+			}
 		}
-		objects += uint64(len(having))
-		bytes += reader.StoredBytes(views, index)
+		clear(shown)
 	}
-	return objects, bytes, ctx.Err()
+	var index uint64
+	for at := (store.Cursor{}); at != repair.End() && ctx.Err() == nil; {
+		var page []store.Showing
+		page, at = repair.Reading{}.Page(in, at, repair.End())
+		for _, s := range slices.DeleteFunc(page, v.skips) {
+			if s.Index != index {
+				countRow()
+				index = s.Index
+			}
+			shown[s.Layer] = true
+			stored += uint64(s.Blocks.Count()) * store.BlockSize
+			v.done.ObjectsTotal++
+		}
+	}
+	countRow()
+	return stored
+}
+
+// skips reports whether an object is left out, because it is quarantined, or in neither an image nor a snapshot.
+func (v *verification) skips(s store.Showing) bool {
+	return s.View == store.View{} || v.quarantined[s.View.Image]
+}
+
+// skipQuarantined reports a mismatch for each image of an outline that one side has quarantined.
+func (v *verification) skipQuarantined(ctx context.Context, outline store.Outline) error {
+	theirs, err := api.DirectoryStatus.Call(ctx, v.source.To, api.Nothing{})
+	if err != nil {
+		return err
+	}
+	ours := v.own.Damage().Quarantined
+	v.quarantined = map[events.ImageID]bool{}
+	for _, image := range outline.Images {
+		named := func(q api.Quarantine) bool { return q.Image == image.Name }
+		m := api.Mismatch{Image: image.Name, Damaged: api.DamagedReplica, Detail: "it is quarantined here; " + needsResync()}
+		switch there := slices.IndexFunc(theirs.Quarantined, named); {
+		case slices.ContainsFunc(ours, named):
+		case there >= 0:
+			m.Damaged = api.DamagedSource
+			m.Detail = prose.Sprintf("site %s has quarantined the image: %s", v.sourceSite, theirs.Quarantined[there].Cause)
+		default:
+			continue
+		}
+		v.quarantined[image.ID] = true
+		v.addMismatch(m)
+	}
+	return nil
 }
 
 // compareOutline compares the outline (the metadata of all images and snapshots) with the source's, at the same journal
-// position, and records the differences. It returns the images and snapshots that both sides have.
+// position, and records the differences. It returns this copy's. The source's is fetched only if its digest differs.
 func (v *verification) compareOutline(ctx context.Context) (store.Outline, error) {
+	request := api.VerifyOutlineRequest{Site: v.source.Site}
+	if v.source.HasPages() {
+		var theirs source.OutlineDigest
+		outline, err := v.outlineAt(ctx, func(ctx context.Context) (_ events.Position, err error) {
+			theirs, err = source.VerifyOutlineDigest.Call(ctx, v.source.To, request)
+			return theirs.At, err
+		})
+		if err != nil {
+			return outline, err
+		}
+		if ours, err := source.DigestOutline(outline); err != nil || bytes.Equal(ours.Digest, theirs.Digest) {
+			return outline, err
+		}
+	}
+
+	var theirs store.Outline
+	outline, err := v.outlineAt(ctx, func(ctx context.Context) (events.Position, error) {
+		err := v.query(ctx, func(src *follow.Source) (err error) {
+			theirs, err = src.FetchOutline(ctx, request.Site)
+			return err
+		})
+		return theirs.Mark.Position, err
+	})
+	if err != nil {
+		return outline, err
+	}
+	for _, d := range outline.Differences(&theirs) {
+		v.addMismatch(api.Mismatch{Image: d.Image, Snapshot: d.Snapshot, Damaged: api.DamagedUnknown, Detail: prose.Sprintf("%s; %s", d.What, needsResync())})
+	}
+	return outline, nil
+}
+
+// outlineAt returns this copy's outline at the position that send returns. If the copy is past that, it asks again.
+func (v *verification) outlineAt(ctx context.Context, send queryFunc) (store.Outline, error) {
 	for try := 0; ; try++ {
-		var remote store.Outline
-		release, err := v.queryAhead(ctx, try, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
-			remote, err = src.FetchOutline(ctx, v.site())
-			v.sourceSite = src.Site
-			return remote.Mark.Position, err
+		var at events.Position
+		release, err := v.queryAhead(ctx, try, func(ctx context.Context) (_ events.Position, err error) {
+			at, err = send(ctx)
+			return at, err
 		})
 		if err != nil {
 			return store.Outline{}, err
 		}
-
-		// Take this copy's outline at the source's position. If the copy is past that already, ask again.
-		w, passed := v.own.Store.Waiters().OutlineAt(remote.Mark.Position)
+		w, passed := v.own.Store.Waiters().OutlineAt(at)
 		release()
 		if passed {
 			continue
 		}
-		reached, err := v.await(ctx, w.Done(), remote.Mark.Position)
-		switch {
-		case err != nil:
+		if err := v.await(ctx, func() bool { return v.own.Applier.Marks().Applied.Position >= at }); err != nil {
 			return store.Outline{}, err
-		case reached:
-			v.addDifferences(w.Outline.Differences(&remote))
-			return common(w.Outline, remote), nil
+		}
+		if wait.Fired(w.Done()) {
+			return w.Outline, nil
 		}
 	}
 }
 
-func (v *verification) addDifferences(differences []store.Difference) {
-	for _, d := range differences {
-		v.addMismatch(api.Mismatch{Image: d.Image, Snapshot: d.Snapshot, Damaged: api.DamagedUnknown, Detail: prose.Sprintf("%s; %s", d.What, needsResync())})
+// report records a difference as a mismatch, and first repairs it if that was requested.
+func (v *verification) report(ctx context.Context, d compare.Difference) (err error) {
+	blocks := slices.Collect(d.Blocks.All())
+	first, last, count := blocks[0], blocks[len(blocks)-1], uint64(len(blocks))
+	m := api.Mismatch{
+		Image: d.Name, Object: d.Index, Offset: d.Index*d.ObjectSize + first*store.BlockSize, Length: (last - first + 1) * store.BlockSize,
+		Blocks: count, Bytes: count * store.BlockSize, Damaged: damagedSide(d),
 	}
+	if d.View.Snapshot != 0 {
+		m.Image, m.Snapshot, _ = strings.Cut(d.Name, "@")
+	}
+	if slices.Contains(d.Ours.States, store.BlockBad) || slices.Contains(d.Theirs.States, store.BlockBad) {
+		m.Detail = "it fails its checksum, or cannot be read"
+	}
+	if v.repair {
+		if d, m.Detail, err = v.repairObject(ctx, d); err != nil {
+			return err
+		}
+		m.Repaired = m.Detail == ""
+	}
+	v.undecided.Add(d.Showing, d.Undecided())
+	v.addMismatch(m)
+	return nil
 }
 
 // needsResync returns the hint for a difference that a repair cannot fix.
@@ -259,21 +342,8 @@ func needsResync() prose.Text {
 	return "this cannot be repaired here: see `" + hints.Command("mirror", "resync", "POOL/DIR") + "`"
 }
 
-// common returns the images and snapshots of local that remote has too.
-func common(local, remote store.Outline) store.Outline {
-	local.Images = slices.DeleteFunc(local.Images, func(r store.ImageRecord) bool {
-		return !slices.ContainsFunc(remote.Images, func(o store.ImageRecord) bool { return o.ID == r.ID && o.ObjectSize == r.ObjectSize })
-	})
-	local.Snapshots = slices.DeleteFunc(local.Snapshots, func(r store.SnapshotRecord) bool {
-		inBoth := slices.ContainsFunc(remote.Snapshots, func(o store.SnapshotRecord) bool { return o.ID == r.ID })
-		return !inBoth || !slices.ContainsFunc(local.Images, func(o store.ImageRecord) bool { return o.ID == r.Image })
-	})
-	return local
-}
-
 // addMismatch counts and logs a mismatch, and lists it unless the list is full. The first one also raises an event.
 func (v *verification) addMismatch(m api.Mismatch) {
-	v.mu.Lock()
 	first := v.found.MismatchesTotal == 0
 	v.found.MismatchesTotal++
 	if m.Repaired {
@@ -284,7 +354,6 @@ func (v *verification) addMismatch(m api.Mismatch) {
 	if len(v.found.Mismatches) < mismatchesListedMax {
 		v.found.Mismatches = append(v.found.Mismatches, m)
 	}
-	v.mu.Unlock()
 	v.dir.Log.Error("the copy differs from its source", "image", m.Image, "snapshot", m.Snapshot,
 		"object", m.Object, "offset", m.Offset, "blocks", m.Blocks, "damaged", m.Damaged, "repaired", m.Repaired, "detail", m.Detail)
 	if first {
@@ -299,15 +368,19 @@ func (v *verification) limit() (job.Limit, <-chan struct{}, error) {
 	return job.Limit{Bandwidth: settings.SyncRate, Paused: settings.Paused}, changed, nil
 }
 
-// countCompared counts an object and the bytes that were read for it, and reports the progress.
-func (v *verification) countCompared(bytes uint64) {
+// countRead counts an object and the bytes that were read for it, once the limit admits them, and reports the progress.
+func (v *verification) countRead(ctx context.Context, read uint64) error {
+	if err := v.pace.Admit(ctx, read); err != nil {
+		return err
+	}
 	v.mu.Lock()
-	v.found.Objects++
-	v.found.Bytes += bytes
-	p := rpc.Progress{Objects: v.found.Objects, ObjectsTotal: max(v.total, v.found.Objects), Bytes: v.found.Bytes}
+	v.found.Bytes += read
+	v.done.Objects++
+	v.done.ObjectsTotal = max(v.done.ObjectsTotal, v.done.Objects)
+	v.done.Bytes = v.found.Bytes
+	done := v.done
 	v.mu.Unlock()
-	v.meter.AddDone(bytes)
-	v.progress(p)
+	v.meter.AddDone(read)
+	v.progress(done)
+	return nil
 }
-
-func (v *verification) site() string { return v.dir.Service.Node.Site.UUID }
