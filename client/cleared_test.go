@@ -91,6 +91,7 @@ func TestClearEndsAnEvictionThatTheGatewayKnows(t *testing.T) {
 		t.Errorf("after its clear, the gateway is %+v", known)
 	}
 	guest.wantEIO().disconnect()
+	s.clearImage()
 	h.connect().put(2, 'b').want("a.b")
 }
 
@@ -122,7 +123,7 @@ func TestClearedGatewayStillHearsOfARefusal(t *testing.T) {
 
 	h.config.Data, h.config.Timeout = unaware, brief // its reservation expires, which is no loss
 	h.start()
-	h.awaitLeft()
+	h.awaitLeftOrLoss()
 	h.config.Timeout = 0
 	h.restart()
 	h.connect().wantEIO()

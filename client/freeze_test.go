@@ -148,7 +148,7 @@ func TestGuestThatVanishesAfterAHandOverDoesNotCount(t *testing.T) {
 	s.handOver()
 	b.connect().put(0, 'y').disconnect()
 	first.wantEIO().drop()
-	a.awaitLeft()
+	s.await("a closes the image", func() bool { return s.mode("a") == "closed" })
 	must(t, <-s.snapFrozen("s"))
 }
 

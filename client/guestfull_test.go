@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -9,13 +10,15 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/gateway"
+	"tidemark/internal/proto/api"
 )
 
-// fillable returns a disk that refuses writes while full is set. Unless it is copy-on-write, the one file that a
-// gateway overwrites in place still takes them.
+// fillable returns a disk that refuses writes while full is set. Unless it is copy-on-write, the files that a
+// gateway overwrites in place still take them.
 func fillable(full *atomic.Bool, copyOnWrite bool) vfs.FS {
+	inPlace := func(name string) bool { return name == "spare" || strings.HasPrefix(name, "bindings.") }
 	return vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
-		if full.Load() && op.Kind == vfstest.OpWrite && (copyOnWrite || filepath.Base(op.Name) != "spare") {
+		if full.Load() && op.Kind == vfstest.OpWrite && (copyOnWrite || !inPlace(filepath.Base(op.Name))) {
 			return syscall.ENOSPC
 		}
 		return nil
@@ -95,5 +98,21 @@ func TestImageClosedOnAFullDiskIsRemembered(t *testing.T) {
 	s.promoteByForce(point)
 	h.start()
 	h.connect().wantEIO().disconnect()
+	s.clearImage()
 	h.awaitLeft()
+}
+
+func TestLossOnAFullDiskOutlastsARestart(t *testing.T) {
+	t.Parallel()
+	s := withImage(t)
+	var full atomic.Bool
+	h := s.host("h", gateway.Config{FS: fillable(&full, false)})
+	guest := h.connect()
+	full.Store(true)
+	s.dismiss(api.ClientEvict)
+	guest.wantEIO()
+	h.kill()
+	full.Store(false)
+	h.start()
+	h.connect().wantEIO()
 }

@@ -85,14 +85,15 @@ func TestLossReachesAnIdleSession(t *testing.T) {
 func TestLossIsRememberedUntilItWasTold(t *testing.T) {
 	tier.Medium(t)
 	t.Parallel()
-	_, h := loseClosedWrite(t, func(*host) {})
+	s, h := loseClosedWrite(t, func(*host) {})
 	h.connect().disconnect() // it has got no error
 	h.connect().wantEIO().drop()
 	h.restart()
-	unaware := h.connect()
-	h.connect().wantEIO().disconnect()
-	unaware.drop()
-	h.connect().wantEIO().disconnect()
+	h.connect().wantEIO().disconnect() // it has only looked
+	s.await("the loss is shown without a session", func() bool { return len(s.status().Losses) == 1 })
+	writer := h.connect()
+	s.wantError("a write", <-writer.begin(0, 'x', true), "version_mismatch")
+	writer.disconnect()
 	h.restart()
 	h.connect().put(1, 'x').want("ax")
 }
@@ -144,7 +145,7 @@ func TestEvictionReachesAGuestAfterAGatewayRestart(t *testing.T) {
 			if c.late {
 				h.config.Timeout = brief
 				h.start()
-				h.awaitLeft()
+				h.awaitLeftOrLoss()
 				h.kill()
 				h.config.Timeout = 0
 			}

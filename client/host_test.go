@@ -71,10 +71,18 @@ func (h *host) restart() {
 // awaitLeft returns when the host has given up its front log.
 func (h *host) awaitLeft() {
 	h.site.t.Helper()
-	h.site.await(h.name+" leaves the directory", func() bool {
-		logs, err := os.ReadDir(filepath.Join(h.config.Data, "lines"))
-		return err == nil && len(logs) == 0
-	})
+	h.site.await(h.name+" leaves the directory", h.hasLeft)
+}
+
+func (h *host) hasLeft() bool {
+	logs, err := os.ReadDir(filepath.Join(h.config.Data, "lines"))
+	return err == nil && len(logs) == 0
+}
+
+// awaitLeftOrLoss also returns when the host reports a loss, for which it stays.
+func (h *host) awaitLeftOrLoss() {
+	h.site.t.Helper()
+	h.site.await(h.name+" leaves or reports a loss", func() bool { return h.hasLeft() || len(h.site.known(h.name).Losses) > 0 })
 }
 
 // session is a guest's connection to an image.

@@ -139,6 +139,11 @@ func (l *link) passesRequest(p []byte) bool {
 	return true
 }
 
+// admits reports whether some bytes have the end of an api.AttachReply that answers no probe.
+func admits(p []byte) bool {
+	return bytes.Contains(p, []byte(`"common"`)) && !bytes.Contains(p, []byte(`"promotions"`))
+}
+
 func (l *link) passesAnswer(p []byte) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -149,7 +154,7 @@ func (l *link) passesAnswer(p []byte) bool {
 	case l.weather == requestsHeld:
 		l.weather = fair
 		l.changed.Broadcast()
-	case l.weather == replayAnswersLost && bytes.Contains(p, []byte(`"common"`)): // the last field of api.AttachReply
+	case l.weather == replayAnswersLost && admits(p):
 		l.weather = answersLost
 	}
 	return true

@@ -85,5 +85,6 @@ func TestGatewayMetricsShowWhatWaitsAndWhatIsLost(t *testing.T) {
 	ask(s, api.ClientEvict, api.ClientRequest{Client: g.ID().String()})
 	await("losses", 1)
 	_ = device.Close(s.ctx)
+	s.clearImage()
 	await("sessions", -1) // the gateway has left the directory
 }

@@ -21,7 +21,9 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
+	losses "tidemark/internal/loss"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
@@ -74,6 +76,8 @@ type site struct {
 	boot  string
 	tag   events.Tag // the last one, which policy would know of at a promotion
 	ahead events.Tag // by how much the next one skips
+	// bindings is the folder in which the node stores what its NBD clients have opened, or empty for none.
+	bindings string
 
 	// These are of the present start.
 	*sitetest.Site
@@ -109,7 +113,13 @@ func (s *site) start(folder string, promote events.TagReason) {
 	stop, err := rpc.Serve(s.ctx, b.Conn(), s.Log, api.DirectoryResolve.Handle(resolve))
 	must(s.t, err)
 	s.running.Cleanup(stop)
-	s.owner = journal.New(journal.Deps{Bus: b, Node: s.Node, Log: s.Log, Timeouts: sitetest.Timeouts(s.t, journal.DefaultTimeouts()), NATS: s.Server.URL(), Boot: s.boot})
+	var bindings *losses.Tracker
+	if s.bindings != "" {
+		bindings, err = losses.Open(vfs.OS(), s.bindings, s.Log)
+		must(s.t, err)
+		s.running.Cleanup(bindings.Close)
+	}
+	s.owner = journal.New(journal.Deps{Bindings: bindings, Bus: b, Node: s.Node, Log: s.Log, Timeouts: sitetest.Timeouts(s.t, journal.DefaultTimeouts()), NATS: s.Server.URL(), Boot: s.boot})
 	sitetest.Run(&s.running, s.owner.Run)
 	<-s.owner.Ready()
 	s.acquire(promote)

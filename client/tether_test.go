@@ -24,7 +24,13 @@ import (
 func (h *host) dial() *nbdclient.Conn { return h.dialAt(h.client.Exports()) }
 
 func (h *host) dialAt(exports nbd.Exports) *nbdclient.Conn {
-	s := h.site
+	conn, err := nbdclient.Dial(h.site.ctx, "unix", h.site.serve(exports, h.kill), directory+"/n")
+	must(h.site.t, err)
+	return conn
+}
+
+// serve starts an NBD server, and returns its socket. At the test's end, it calls kill before it stops the server.
+func (s *site) serve(exports nbd.Exports, kill func()) string {
 	if runtime.GOOS != "linux" {
 		s.t.Skip("only Linux names the process at a socket")
 	}
@@ -32,16 +38,15 @@ func (h *host) dialAt(exports nbd.Exports) *nbdclient.Conn {
 	listener, err := new(net.ListenConfig).Listen(s.ctx, "unix", socket)
 	must(s.t, err)
 	ctx, stop := context.WithCancel(s.ctx)
-	server, ended := nbd.New(nbd.Config{Exports: exports, Log: s.Log, HangsUp: true}), make(chan error)
+	limits := nbd.Limits{HandshakeTimeout: sitetest.WaitTimeout}
+	server, ended := nbd.New(nbd.Config{Exports: exports, Log: s.Log, HangsUp: true, Limits: limits}), make(chan error)
 	go func() { ended <- server.Serve(ctx, listener) }()
 	s.t.Cleanup(func() {
-		h.kill()
+		kill()
 		stop()
 		<-ended
 	})
-	conn, err := nbdclient.Dial(s.ctx, "unix", socket, directory+"/n")
-	must(s.t, err)
-	return conn
+	return socket
 }
 
 func (h *host) answer(req deviceproto.Request) (reply deviceproto.Reply) {
@@ -146,20 +151,26 @@ func TestGuestThatMayBePausedGetsNoTether(t *testing.T) {
 	}
 }
 
-// parentsExports makes the sessions of this process look like those of its parent.
-type parentsExports struct{ nbd.Exports }
-
-func (e parentsExports) Open(ctx context.Context, name string) (nbd.Device, error) {
-	return e.Exports.Open(parentsContext{ctx}, name)
+// exportsFor makes the sessions of this process look like those of another.
+type exportsFor struct {
+	nbd.Exports
+	process int
 }
 
-type parentsContext struct{ context.Context } //nolint:containedctx // it is a context
+func (e exportsFor) Open(ctx context.Context, name string) (nbd.Device, error) {
+	return e.Exports.Open(contextFor{ctx, e.process}, name)
+}
 
-func (c parentsContext) Value(key any) any {
+type contextFor struct {
+	context.Context //nolint:containedctx // it is a context
+	process         int
+}
+
+func (c contextFor) Value(key any) any {
 	if value := c.Context.Value(key); value != os.Getpid() {
 		return value
 	}
-	return os.Getppid()
+	return c.process
 }
 
 // The parent process stands for the source.
@@ -174,7 +185,7 @@ func TestGuestMigratesWithinOneGateway(t *testing.T) {
 			t.Fatalf("%s: %+v, want the code %q", verb, reply, want)
 		}
 	}
-	must(t, h.dialAt(parentsExports{h.client.Exports()}).WriteAt(s.ctx, []byte("a"), 0, true))
+	must(t, h.dialAt(exportsFor{h.client.Exports(), os.Getppid()}).WriteAt(s.ctx, []byte("a"), 0, true))
 	source(deviceproto.Tether, "")
 	h.restart()
 	h.wantAnswer(deviceproto.Arrive, "")

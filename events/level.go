@@ -22,4 +22,6 @@ const (
 	LevelQemuReports Level = 1
 	// LevelCommands takes the commands that an answer quotes as values.
 	LevelCommands Level = 1
+	// LevelClaims takes the chain of the claim that a client has seen, in a request to attach.
+	LevelClaims Level = 1
 )

@@ -90,6 +90,9 @@ func (l *link) runConn(ctx context.Context) error {
 	defer attached.Store(0)
 	go l.keepReporting(ctx, l.route, reply.Level, conn.Done())
 	go l.watchOwner(ctx, l.route, conn.Done())
+	if l.losses != nil {
+		go l.settleLosses(ctx, conn.Done())
+	}
 	err = l.receive(conn)
 	if errors.Is(err, transport.ErrSilent) {
 		l.sites[l.route.site].reconnectIfSilent()
@@ -218,6 +221,10 @@ func (l *link) attach(
 	}()
 
 	err = p.callOwner(answered, c.nc, name, &at.id, func(owner api.Target) (err error) {
+		req := req // the next call may reach another owner
+		if req.State.Claim, err = claimFor(answered, owner, req.State.Claim); err != nil {
+			return err
+		}
 		if req.Probe {
 			reply, err = api.ClientAttach.Call(answered, owner, req)
 			return err
@@ -230,6 +237,18 @@ func (l *link) attach(
 		return err
 	})
 	return conn, reply, err
+}
+
+// claimFor returns the claim that a client has seen if an owner takes it, and otherwise the zero value.
+func claimFor(ctx context.Context, owner api.Target, seen api.SeenClaim) (none api.SeenClaim, _ error) {
+	if seen == none {
+		return none, nil
+	}
+	reply, err := api.ClientAttach.Call(ctx, owner, api.AttachRequest{Probe: true})
+	if err != nil || reply.Level < events.LevelClaims {
+		return none, err
+	}
+	return seen, nil
 }
 
 // ownerPlace returns the site at which the link has last attached, or zero.
@@ -267,6 +286,10 @@ func (l *link) reconcile(reply api.AttachReply) error {
 	if reply.Drill {
 		return nil
 	}
+	// Without a record of the history, nothing shows that its positions still mean what they did.
+	if served, err := l.readHistories(l.state.Directory); err == nil && l.log == nil && served[reply.State.History].History == "" {
+		l.losses.FailAll(reply.State.History, "the gateway has forgotten the history of its directory")
+	}
 	err := l.storeHistory(l.state.Directory, reply.State, recordLost)
 	if err != nil && reply.State.Reign == l.state.Reign { // the same site is primary, and has lost nothing
 		// A gateway with a full disk still follows restarts and take-overs, which lose no flushed write.
@@ -289,6 +312,7 @@ func (l *link) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 	if reply.Common < l.state.Seen && (l.common == 0 || reply.Common < l.common) {
 		l.common = reply.Common
 	}
+	l.checked = min(cmp.Or(l.checked, ongoing), reply.Common)
 	reply.State.Images = l.state.Images
 	l.state.AttachState = reply.State
 	if l.log == nil {

@@ -56,6 +56,7 @@ type Config struct {
 	//	client         its id
 	//	histories/     the last position served of each directory
 	//	losses.json    the losses that are not yet reported to guests
+	//	bindings.N     what the guests have opened
 	//	lines/ID/      the front log of each link that is in use or has undelivered writes
 	//	refused/ID/    a front log that is unreadable, or whose directory is gone
 	Data      string
@@ -347,5 +348,6 @@ func (c *Client) halt() error {
 	c.stop(errClosed)
 	c.mu.Unlock()
 	c.running.Wait()
+	c.losses.Close()
 	return c.lock.Close()
 }

@@ -70,7 +70,7 @@ func (c *Client) serveHelper(ctx context.Context, request []byte, reply *devicep
 		return nil, nil //nolint:nilnil // it begins no session
 	}
 
-	needsID := req.Verb != deviceproto.Inspect && req.Verb != deviceproto.Peers
+	needsID := req.Verb != deviceproto.Inspect && req.Verb != deviceproto.Peers && req.Verb != deviceproto.Accept
 	if parseErr != nil || (needsID && req.ID == "") || len(req.ID) > deviceproto.IDMax {
 		return nil, fault.New(fault.Usage, "the request of the device's helper is malformed")
 	}
@@ -91,6 +91,10 @@ func (c *Client) serveHelper(ctx context.Context, request []byte, reply *devicep
 		return l.resumeMapping(ctx, m, req.Image)
 	case deviceproto.Inspect:
 		*reply, err = c.inspect(ctx, name)
+		return nil, err
+	case deviceproto.Accept:
+		found, err := c.inspect(ctx, name)
+		c.losses.Reported(loss.Image{History: found.Identity.History, ID: found.Identity.Image})
 		return nil, err
 	case deviceproto.Peers:
 		reply.Awaited, err = c.awaitedPeers(ctx, name)
@@ -255,6 +259,7 @@ func (c *Client) mapImage(ctx context.Context, name events.ImageName, req device
 			l.dropMapping(m, nil)
 			return nil, err
 		}
+		c.losses.Overtake(loss.Image{History: s.reply.Identity.History, ID: s.reply.Identity.Image})
 	}
 	return s, nil
 }
@@ -279,7 +284,7 @@ func (l *link) beginMapping(ctx context.Context, m *mapping, image *Image, opene
 		l.mu.Lock()
 		defer l.unlock()
 		if h.Snapshot == 0 {
-			err = l.losses.Check(loss.Image{History: l.state.History, ID: h.Image}, image.cleared, image.info.Name)
+			err = l.losses.Check(l.lossImage(h.Image), image.opened.Cleared, image.info.Name)
 		}
 		if err = cmp.Or(l.refusal(h, time.Now()), err); err != nil {
 			return false, err

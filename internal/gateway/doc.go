@@ -45,7 +45,7 @@
 //   - A promotion is on disk before anything is acknowledged under it, and the primary that it replaced is never served
 //     again, unless all sites follow that one. The writes that it lacks are then losses.
 //   - An image that has lost an acknowledged write stays in error until it is reopened. At a gateway, package loss
-//     decides when that is possible.
+//     decides when that is possible, and binds each guest to what it has opened (content.go).
 //   - A gateway reserves the right to write for a guest whose connection has broken, even across its own restart.
 //   - A block device has a mapping (mapping.go), which keeps its hold until it is unmapped. Its helper resumes that
 //     mapping by id, never the image by name (device.go). A mapping that has ended never continues.

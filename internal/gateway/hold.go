@@ -326,7 +326,7 @@ func (l *link) recordLoss(image events.ImageID, at events.Position, why string) 
 		return
 	}
 	l.failTethers(image, why)
-	if err := l.losses.Record(loss.Image{History: l.state.History, ID: image}, at, why); err != nil {
+	if err := l.losses.Record(l.lossImage(image), at, why); err != nil {
 		l.logger.Error("a restart would forget a loss", "directory", l.state.Directory.String(), "error", err)
 	}
 }

@@ -11,7 +11,6 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/loss"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/clientproto"
 )
@@ -43,7 +42,7 @@ func (l *link) removeUser() {
 func (l *link) hasUsers() bool {
 	l.mu.Lock()
 	defer l.unlock()
-	return l.users > 0
+	return l.users > 0 || l.reportsLoss()
 }
 
 // unfinished returns the name of the link's directory, and reports whether the link has work that the client must
@@ -136,10 +135,10 @@ type Image struct {
 	hold    *hold
 	info    nbd.Info
 	session token
-	cleared events.Position // when an operator had last cleared the image's losses, as the session began
-	mapping *mapping        // nil unless the session is a device's
-	user    string          // see [nbd.User]; empty if the session cannot write
-	process int             // see [nbd.Process]
+	opened  clientproto.Opened // as the session began
+	mapping *mapping           // nil unless the session is a device's
+	user    string             // see [nbd.User]; empty if the session cannot write
+	process int                // see [nbd.Process]
 
 	// These are guarded by the link's lock.
 	writer bool // the session has requested the right to write
@@ -184,8 +183,8 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 	})
 	var opened clientproto.Opened
 	if err == nil { // the size may have changed since the first lookup, but the hold now keeps the image from shrinking
-		lookup := &call{Call: clientproto.Call{Verb: clientproto.Lookup}, hold: i.hold}
-		opened, err = callJSON[clientproto.Opened](ctx, l, lookup, clientproto.Name{})
+		// Only a gateway's users may know the content without having read it here: they reconnect, and they migrate.
+		opened, err = l.describe(ctx, i.hold, clientproto.LookupRequest{Content: l.losses != nil})
 	}
 	if err != nil {
 		if i.hold != nil {
@@ -200,7 +199,10 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 	l.sessions++
 	h.Size = opened.Size
 	h.shared = opened.Shared
-	i.cleared = opened.Cleared
+	i.opened = opened
+	if l.losses != nil {
+		l.relyOn(h, opened)
+	}
 	if !slices.Contains(h.openedAs, image) {
 		h.openedAs = append(h.openedAs, image)
 	}
@@ -623,25 +625,5 @@ func (e exports) Open(ctx context.Context, export string) (nbd.Device, error) {
 		_ = image.Close(ctx) // it has not written
 		return nil, err
 	}
-	return image.guarded(), nil
-}
-
-// guarded returns the session as a device for a guest. The device's requests fail while the image has a loss, which is
-// an acknowledged write that the directory lacks. A snapshot is returned unwrapped.
-//
-// The gateway may have reserved the right to write the image for a disconnected guest, and then have lost that right.
-// The new session may be that guest's, so guarded first records the failed reservation as a loss.
-func (i *Image) guarded() nbd.Device {
-	l, h := i.link, i.hold
-	l.mu.Lock()
-	defer l.unlock()
-	if h.Snapshot != 0 {
-		return i
-	}
-	if r := l.reserved[h.Image]; r != nil && r.hold.err != nil {
-		l.recordLoss(h.Image, r.at, r.hold.err.Error())
-		l.endReservation(h.Image)
-		l.pump()
-	}
-	return l.losses.Guard(i, loss.Image{History: l.state.History, ID: h.Image}, i.cleared)
+	return image.guarded(ctx)
 }

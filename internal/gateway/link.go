@@ -87,7 +87,11 @@ type link struct {
 	outage   outage
 	// common is the position up to which the data that the client has read is certainly in the owner's history. Zero means
 	// that all of it is.
-	common   events.Position
+	common events.Position
+	// checked is [clientproto.Recovery].Common. It is zero while the link serves.
+	checked events.Position
+	// removed are the images with a loss that the directory no longer has.
+	removed  []events.ImageID
 	eviction eviction
 	setbacks uint64        // counts the failures of [isSetback]
 	thaw     chan struct{} // closing it ends the last freeze; nil after that
@@ -286,6 +290,10 @@ type hold struct {
 	parked    []*request
 	acquiring bool
 	seen      map[uint64]events.Position // the newest version read, by object
+	// content is the version that a gateway's sessions rely on, even if they have not read it. While following is set, it
+	// follows another client's writes.
+	content   events.Position
+	following bool
 }
 
 // unlock releases the lock, and then runs the callbacks of the answered waiters.

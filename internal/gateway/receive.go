@@ -307,6 +307,7 @@ func (l *link) applyRecovery(holds []*hold, result clientproto.RecoveryResult) {
 		}
 		if l.isReserved(h) && result.Cleared[h.Image] > l.reserved[h.Image].at { // an operator has cleared the image since
 			h.abandoned = false
+			l.losses.Settle(l.lossImage(h.Image), result.Cleared[h.Image])
 			l.endReservation(h.Image)
 		}
 	}
@@ -315,6 +316,7 @@ func (l *link) applyRecovery(holds []*hold, result clientproto.RecoveryResult) {
 	l.save() // with the positions that the replays were given
 	l.stage = serving
 	l.common = 0 // what the client relies on has now been checked against the owner's history
+	l.checked = 0
 }
 
 // failHold makes every further use of an open image fail, for the reason why, until the image is reopened. If a session
@@ -328,7 +330,8 @@ func (l *link) failHold(h *hold, why string) {
 	h.err = fault.New(fault.VersionMismatch, "image %s must be reopened: %s", l.state.Directory.Join(h.Name), why)
 	l.logger.Error("an image is in error", "error", h.err)
 
-	// An image that is only reserved for a disconnected guest gets no loss, because that guest may be gone for good.
+	// An image that is only reserved for a disconnected guest gets no loss, because that guest may be gone for good. Only
+	// its binding fails.
 	// A block device needs no loss either, because it remembers its failure itself.
 	tethered := l.findTether(func(m *mapping) bool { return m.hold == h }) != nil
 	sessions := h.refs - h.mappings
@@ -340,6 +343,9 @@ func (l *link) failHold(h *hold, why string) {
 		if l.isReserved(h) {
 			l.endReservation(h.Image)
 		}
+	}
+	if h.Snapshot == 0 {
+		l.losses.Fail(l.lossImage(h.Image), why)
 	}
 
 	if l.holds[h.Subject] == h {

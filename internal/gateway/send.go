@@ -271,7 +271,7 @@ func (l *link) advance() {
 		l.queueRecovered()
 	case l.stage == serving && idle:
 		l.endOutage()
-		if l.users <= 0 {
+		if l.users <= 0 && !l.reportsLoss() {
 			l.beginLeaving()
 		}
 	}
@@ -314,9 +314,14 @@ func (l *link) queueRecovered() {
 		l.renumber(holds, renumber)
 	}
 
-	recovery := clientproto.Recovery{Level: events.LevelNewest, Yields: true, Freezes: l.freezer != nil}
+	recovery := clientproto.Recovery{
+		Level: events.LevelNewest, Yields: true, Freezes: l.freezer != nil, Common: l.checked, Content: positions{},
+	}
 	for _, h := range holds {
 		recovery.Open = append(recovery.Open, h.Subject)
+		if l.common != 0 && h.content > l.common {
+			recovery.Content[h.Image] = h.content
+		}
 		for object, version := range h.seen {
 			if l.common == 0 || version <= l.common { // the owner has all versions up to common; zero means all versions
 				continue

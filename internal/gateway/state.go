@@ -200,12 +200,12 @@ func (env *clientEnv) storeHistory(name events.DirectoryName, s api.AttachState,
 	if err := update(written); err != nil {
 		return err
 	}
-	if before.Seen == s.Seen && maps.Equal(written, before.Written) {
+	if before.Seen == s.Seen && before.Claim == s.Claim && maps.Equal(written, before.Written) {
 		return nil
 	}
 
 	all[s.History] = history{
-		History: s.History, Promotion: s.Promotion, Reign: s.Reign, Seen: s.Seen,
+		History: s.History, Promotion: s.Promotion, Reign: s.Reign, Seen: s.Seen, Claim: s.Claim,
 		Written: written,
 	}
 	file := env.historiesFile(name)

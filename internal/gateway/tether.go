@@ -19,7 +19,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
-	"tidemark/internal/loss"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/deviceproto"
 )
@@ -104,7 +103,7 @@ func (l *link) beginTether(h *hold, opened clientproto.Opened, req deviceproto.R
 	if l.tetherOf(h, req.Process) != nil {
 		return nil
 	}
-	hasLoss := l.losses.Has(loss.Image{History: l.state.History, ID: h.Image})
+	hasLoss := l.losses.Has(l.lossImage(h.Image))
 	session := h.sessionOf(req.Process)
 	// A session is no proof if the image has lost writes, or if the right to write was handed over, so that another client
 	// may have written.

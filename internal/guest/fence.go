@@ -8,9 +8,6 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// keyStartedAt is the key, in a disk's metadata, that names the host for which the disk was last fenced.
-const keyStartedAt = "tidemark.guest.started-at"
-
 // fence keeps the clients of the guest's earlier runs from writing to its disks. The site saves the writes that they
 // deliver later in conflict images. A clone or a guest on a backup has new disks, and needs no fence.
 //
@@ -27,7 +24,7 @@ func (s *starter) fence(ctx context.Context) error {
 		if image, found := s.dir.image(disk.Image); !found || image.ReadOnly {
 			continue
 		}
-		req := api.MetadataRequest{Image: disk.Image, Key: keyStartedAt, Value: s.result.Host}
+		req := api.MetadataRequest{Image: disk.Image, Key: api.KeyStartedAt, Value: s.result.Host}
 		if err := api.MetadataSet.Do(ctx, s.dir, req); err != nil {
 			return fmt.Errorf("fence %s: %w", s.dir.name.Join(disk.Image), err)
 		}

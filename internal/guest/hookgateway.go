@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/guest/record"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/nbd/wire"
+	"tidemark/internal/proto/deviceproto"
 )
 
 const (
@@ -130,8 +131,8 @@ func (h *hook) acceptLosses(ctx context.Context) error {
 }
 
 // open connects to an image at the gateway, and clears the image's losses. A loss is the gateway's memory of lost
-// writes, and makes requests fail until a client has got EIO and has disconnected. So open reads one sector, and
-// reconnects if the read fails. hadLoss reports whether reconnecting has cured a failure. An error that persists is no
+// writes, and makes requests fail. So open reads one sector. If that fails, it accepts the loss, and
+// reconnects. hadLoss reports whether reconnecting has cured a failure. An error that persists is no
 // loss: the image is then returned all the same, and its next reader gets the error.
 func (h *hook) open(ctx context.Context, name string) (_ export, hadLoss bool, _ error) {
 	const lossesMax = 3 // lost writes and a lost right to write are a loss each
@@ -148,6 +149,9 @@ func (h *hook) open(ctx context.Context, name string) (_ export, hadLoss bool, _
 			return image, false, nil
 		}
 		_ = image.Close(ctx) // it has not written
+		// The next read shows the result. A gateway of release 0.6.0 refuses this, and has taken the read for it.
+		l := h.domain.label()
+		_, _ = h.ask(ctx, l.Gateway, deviceproto.Request{Verb: deviceproto.Accept, Image: l.Directory + "/" + name})
 	}
 }
 

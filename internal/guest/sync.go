@@ -185,7 +185,7 @@ func updateAtGateway(ctx context.Context, dir directory, host Host, d defined) (
 	}
 	dialing, cancel := context.WithTimeout(ctx, briefTimeout)
 	defer cancel()
-	asHook := &hook{dial: dialGateway, domain: d.domain}
+	asHook := &hook{dial: dialGateway, ask: askGateway, domain: d.domain}
 	image, _, err := asHook.open(dialing, record.ImageName)
 	if err != nil {
 		return u, err

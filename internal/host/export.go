@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/job"
+	"tidemark/internal/loss"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -30,6 +31,8 @@ type Hosted interface {
 // Exports are the images of the directories that a service hosts.
 type Exports[D Hosted] struct {
 	Hosted func() []D
+	// Bindings keeps clients that reconnect from getting another disk than they had. It may be nil.
+	Bindings *loss.Tracker
 }
 
 // List implements [nbd.Exports].
@@ -82,7 +85,10 @@ func (e Exports[D]) Open(ctx context.Context, name string) (nbd.Device, error) {
 		if kept.Has(image.Image) && !serves(d, image.Image) { // if both have the name, the copy's image wins
 			return kept.Export(image)
 		}
-		return d.Export(ctx, image)
+		if e.Bindings == nil {
+			return d.Export(ctx, image)
+		}
+		return exportBound(ctx, d, image, e.Bindings)
 	}
 	return nil, fault.New(fault.NotFound, "this node serves no export %q", name)
 }

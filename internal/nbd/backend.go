@@ -137,6 +137,7 @@ type (
 	clientKey       struct{}
 	userKey         struct{}
 	processKey      struct{}
+	onceKey         struct{}
 	disconnectedKey struct{}
 )
 
@@ -160,6 +161,10 @@ func Process(ctx context.Context) int {
 	id, _ := ctx.Value(processKey{}).(int)
 	return id
 }
+
+// MayReconnect reports, from the context of [Exports.Open], whether the client may continue an earlier connection with this
+// one, or this one with a later. Only Tidemark's own clients say that they do neither.
+func MayReconnect(ctx context.Context) bool { return ctx.Value(onceKey{}) != true }
 
 // Disconnected reports, from the context of [Device.Close], whether the client has ended the session with DISC, of its
 // own accord. Otherwise it may still use the export, or has died with it in use.

@@ -32,6 +32,7 @@ type handshake struct {
 	refused bool  // the scope has refused an export
 
 	structured bool
+	once       bool // see [wire.OptOnce]
 	meta       selection
 
 	// dev is the device that the client last queried. It stays open for a following GO, so that both report the same
@@ -198,6 +199,9 @@ func (h *handshake) answer(ctx context.Context, opt wire.Option, data []byte) (*
 		h.ack(opt)
 	case wire.OptListMetaContext, wire.OptSetMetaContext:
 		h.answerMetaContext(ctx, opt, data)
+	case wire.OptOnce:
+		h.once = true
+		h.ack(opt)
 	case wire.OptPrivate:
 		return h.private(ctx, data), nil
 	default:

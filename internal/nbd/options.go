@@ -38,6 +38,7 @@ func (h *handshake) open(ctx context.Context, name string) (Device, error) {
 	openCtx, cancel := h.openContext(ctx)
 	defer cancel()
 	openCtx = context.WithValue(openCtx, clientKey{}, clientOf(h.conn))
+	openCtx = context.WithValue(openCtx, onceKey{}, h.once)
 	openCtx = withUser(openCtx, h.conn)
 	dev, err := h.server.exports.Open(openCtx, name)
 	if err != nil {

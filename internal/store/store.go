@@ -588,13 +588,13 @@ func (st *Store) Timeline(img *Image) string {
 			lossy = t.Tag
 		}
 	}
-	return fmt.Sprintf("%s/%d/%d", st.Identity().ImageUUID(img.id), lossy, img.newestFloor())
+	return fmt.Sprintf("%s/%d/%d", st.Identity().ImageUUID(img.id), lossy, img.NewestFloor())
 }
 
-// newestFloor returns the version of the last entry that has replaced the image's whole content, such as a clone, a
+// NewestFloor returns the version of the last entry that has replaced the image's whole content, such as a clone, a
 // rollback or a restore, or zero if there is none. Such an entry leaves its version as the floor of a layer. A merge
 // may move a floor to another layer, but never drops the newest one.
-func (img *Image) newestFloor() events.Position {
+func (img *Image) NewestFloor() events.Position {
 	img.core.applying.Lock()
 	defer img.core.applying.Unlock()
 	l := img.active

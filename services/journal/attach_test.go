@@ -291,7 +291,7 @@ func softMasterOf(t *testing.T, at *sitetest.Site, d *directory, fsys vfs.FS) (_
 	wantNil(t, err, closed)
 	t.Cleanup(func() { wantNil(t, log.Close()) })
 	image, _ := od.Store.Lookup("disk0")
-	dev, err := log.Export(nbd.Info{}, cutOff{image}, cutOff{image}, 0, 0)
+	dev, err := log.Export(t.Context(), nbd.Info{}, cutOff{image}, cutOff{image}, 0, 0)
 	wantNil(t, err)
 	refused = new([]bool)
 	return dev, &softlog.Deliverer{

@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
+	"tidemark/internal/loss"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clienttable"
@@ -19,7 +20,7 @@ import (
 
 // Exports returns the images of the directories that this node owns.
 func (s *Service) Exports() nbd.Exports {
-	return exports{Hosted: s.directories.All, expects: s.expects, timeout: s.deps.Timeouts.Acquire}
+	return exports{Hosted: s.directories.All, Bindings: s.deps.Bindings, expects: s.expects, timeout: s.deps.Timeouts.Acquire}
 }
 
 // Directory implements [host.Hosted].
@@ -114,6 +115,18 @@ func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (
 		b.Device = export.UnderLease(od.res.lease, session.Export(session.Release))
 	}
 	return b, nil
+}
+
+// setMetadata sets a key of an image. The key with which a guest's start fences a disk also stops the node's NBD clients that
+// have the disk open.
+func (od *openDirectory) setMetadata(ctx context.Context, r api.MetadataRequest) error {
+	if err := od.images.SetMetadata(ctx, r); err != nil {
+		return err
+	}
+	if image, ok := od.Store.Lookup(r.Image); ok && r.Key == api.KeyStartedAt {
+		od.res.deps.Bindings.Fail(host.LossImage(od.Store, image.ID()), loss.ReasonFenced)
+	}
+	return nil
 }
 
 // awaitServing returns the opening that serves requests. It waits for one that is starting, also after a failure that

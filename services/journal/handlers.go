@@ -95,7 +95,7 @@ func (od *openDirectory) imageHandlers(c host.Catalog) []rpc.Handler {
 		onChange(od, api.ImageFill, od.ranges.Fill, noReply),
 		onChange(od, api.ImageCompare, od.ranges.Compare, noReply),
 		onChange(od, api.GuestWrite, od.writeGuest, noReply),
-		onChange(od, api.MetadataSet, od.images.SetMetadata, noReply),
+		onChange(od, api.MetadataSet, od.setMetadata, noReply),
 		onChange(od, api.MetadataUnset, od.images.UnsetMetadata, noReply),
 		api.ImageRepair.HandleLong(od.Dir.ID,
 			func(ctx context.Context, r api.ImageRequest, progress func(rpc.Progress)) (api.Repaired, error) {

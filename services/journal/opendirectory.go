@@ -456,6 +456,7 @@ func (od *openDirectory) assemble(ctx context.Context) {
 		Snapshots:         od.snapshots,
 		Sessions:          od.res.sessions,
 		Unclosed:          od.res.unclosed,
+		Bindings:          deps.Bindings,
 		Lease:             od.res.lease,
 		Claim:             od.claim.Load,
 		BlockedByJob:      od.jobs.Blocks,

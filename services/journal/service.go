@@ -26,6 +26,7 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/host/followers"
 	"tidemark/internal/job"
+	"tidemark/internal/loss"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
@@ -56,6 +57,8 @@ type Deps struct {
 	Scrubs *scrub.Node
 	// Load is shared too, so that their jobs yield to all guests. It may be nil.
 	Load *job.Load
+	// Bindings has what the NBD clients of the process have opened. It may be nil.
+	Bindings *loss.Tracker
 	// Repositories are the backup repositories of the process. It may be nil.
 	Repositories *backup.Repositories
 	// Freezer freezes the users of images on this host, for the node's own NBD clients. It may be nil.

@@ -22,6 +22,7 @@ import (
 	"tidemark/internal/feature/usage"
 	"tidemark/internal/host"
 	"tidemark/internal/job"
+	"tidemark/internal/loss"
 	"tidemark/internal/mirror/bandwidth"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
@@ -55,6 +56,8 @@ type Deps struct {
 	Scrubs *scrub.Node
 	// Load is shared too, so that their jobs yield to all guests. It may be nil.
 	Load *job.Load
+	// Bindings has what the NBD clients of the process have opened. It may be nil.
+	Bindings *loss.Tracker
 	// Repositories are the backup repositories of the process. It may be nil.
 	Repositories *backup.Repositories
 	// Lost gives access to the node's NATS replicas of journals that have lost messages. It is nil if there are none.
@@ -320,4 +323,6 @@ func (s *Service) statuses() []api.ReportedStatus {
 }
 
 // Exports returns the images of this node's followers and standbys. They are read-only, except at a soft master.
-func (s *Service) Exports() nbd.Exports { return host.Exports[host.Hosted]{Hosted: s.exported} }
+func (s *Service) Exports() nbd.Exports {
+	return host.Exports[host.Hosted]{Hosted: s.exported, Bindings: s.deps.Bindings}
+}

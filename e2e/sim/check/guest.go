@@ -58,23 +58,7 @@ type disk struct {
 	content model.Content // before the requests that are in flight
 	flushed model.Content // the last that was flushed
 	written bool          // since the last flush
-	changed bool          // since it was opened
 	batch   []*request    // the last
-	// promoted has the copies that may have replaced content without an error; see [guest.notePromotion].
-	promoted []model.Content
-}
-
-// notePromotion tells a guest that a copy of an image is promoted by force. A gateway's promise begins with the first write,
-// so a disk that the guest has only read may become that copy, if that is newer. The guest then reboots, to find out.
-func (g *guest) notePromotion(im *image, content model.Content, now time.Time) {
-	for _, d := range g.disks {
-		onlyRead := d.image == im && !d.changed
-		if onlyRead && d.host.IsGateway() && im.FirstOffered(content).After(im.FirstOffered(d.content)) {
-			d.promoted = append(d.promoted, content)
-			d.Offer(now, d.outcomes(d.batch)...)
-			g.rebooting = true
-		}
-	}
 }
 
 // StartGuest starts the guest of some images, at the first of some hosts that serves them for writing.

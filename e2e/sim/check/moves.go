@@ -64,9 +64,7 @@ func (c *Checker) expectMove(cmd *command) func() {
 		cmd.began = c.world.Now()
 		for _, im := range images {
 			content, found := copies[im]
-			if found {
-				im.guest.notePromotion(im, content, cmd.began)
-			} else {
+			if !found {
 				content = model.Absent()
 			}
 			im.directory.contest(cmp.Or(im.FirstReplaced(content), cmd.began), c.stamp)

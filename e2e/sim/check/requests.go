@@ -148,7 +148,6 @@ func (c *Checker) issue(g *guest, batch []*request) (err error) {
 			if r.answered = true; r.changes() {
 				r.Confirm(now, r.outcomes(batch)...)
 				r.written = true
-				r.changed = true
 			}
 			if r.kind == writing {
 				g.burst -= r.cells.Bytes()
@@ -205,7 +204,7 @@ func (c *Checker) send(g *guest, r *request) error {
 
 // outcomes returns the contents that a disk may have while the requests of a batch are not all answered.
 func (d *disk) outcomes(batch []*request) []model.Content {
-	contents := append([]model.Content{d.content}, d.promoted...)
+	contents := []model.Content{d.content}
 	for _, r := range batch {
 		if r.disk != d || !r.changes() {
 			continue

@@ -291,9 +291,11 @@ func (h *Host) newProcess(machine *kernel.Machine) program {
 	return program{p}
 }
 
-// Dial opens an NBD export at a unix socket.
+// Dial opens an NBD export at a unix socket, as a qemu that may reconnect.
 func (p program) Dial(ctx context.Context, socket, export string) (*nbdclient.Conn, error) {
-	return p.dial(ctx, "unix", socket, export)
+	defer kernel.Current().Enter()
+	p.Enter()
+	return nbdclient.DialAsGuest(ctx, "unix", socket, export)
 }
 
 func (p program) dial(ctx context.Context, network, address, export string) (*nbdclient.Conn, error) {

@@ -104,7 +104,7 @@ var areas = map[string][]string{
 	"admin":    {"daemon", "gateway", "stream", "status", "auth", "proto"},
 	// A node.
 	"feature": {"host", "cluster", "job", "store", "stream", "status", "proto", "nbd"},
-	"host":    {"mirror", "cluster", "job", "store", "stream", "status", "proto", "nbd"},
+	"host":    {"mirror", "cluster", "job", "store", "stream", "status", "loss", "proto", "nbd"},
 	"mirror":  {"store", "stream", "auth", "proto"},
 	"cluster": {"stream", "proto"},
 	"job":     {"proto"},

@@ -254,6 +254,7 @@ func hostile(t testing.TB, replies []byte) (path string) {
 	b = binary.BigEndian.AppendUint64(b, wire.MagicInit)
 	b = binary.BigEndian.AppendUint64(b, wire.MagicOption)
 	b = append(b, 0, 3)
+	b = wire.AppendOptReply(b, wire.OptOnce, wire.RepErrUnsup, 0)
 	b = wire.AppendOptReply(b, wire.OptStructuredReply, wire.RepAck, 0)
 	b = wire.AppendOptReply(b, wire.OptSetMetaContext, wire.RepMetaContext, 4+len(wire.BaseAllocation))
 	b = append(append(b, 0, 0, 0, 1), wire.BaseAllocation...)
@@ -271,7 +272,7 @@ func hostile(t testing.TB, replies []byte) (path string) {
 		defer func() { _ = conn.Close() }()
 		_ = conn.SetDeadline(time.Now().Add(20 * time.Second))
 		_, _ = conn.Write(b)
-		handshakeBytes := 4 + 3*wire.OptionSize + 4 + 4 + 4 + len(wire.BaseAllocation) + 4 + 2 + 2
+		handshakeBytes := 4 + 4*wire.OptionSize + 4 + 4 + 4 + len(wire.BaseAllocation) + 4 + 2 + 2
 		if _, err := io.ReadFull(conn, make([]byte, handshakeBytes+wire.RequestSize)); err != nil {
 			return
 		}

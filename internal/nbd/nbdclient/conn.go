@@ -57,12 +57,25 @@ type call struct {
 // Dial connects to a server ("tcp" or "unix") and opens an export; the empty name is the server's default. ctx bounds
 // the call, not the connection. If the server has no such export, or does not serve it now, the error is a
 // [*RefusedError].
+//
+// The server is told that the connection continues no other, and that none will continue it.
 func Dial(ctx context.Context, network, address, export string) (*Conn, error) {
+	const once = true
+	return dialExport(ctx, network, address, export, once)
+}
+
+// DialAsGuest is [Dial] for a caller that reconnects after a break and relies on what it has seen before, as qemu does.
+func DialAsGuest(ctx context.Context, network, address, export string) (*Conn, error) {
+	const once = false
+	return dialExport(ctx, network, address, export, once)
+}
+
+func dialExport(ctx context.Context, network, address, export string, once bool) (*Conn, error) {
 	h, detach, err := dial(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
-	p, err := h.enter(export)
+	p, err := h.enter(export, once)
 	detachErr := detach()
 	if err == nil {
 		err = detachErr

@@ -192,9 +192,14 @@ type params struct {
 
 // enter completes the handshake for an export, after which the connection carries I/O requests. It also asks for
 // structured replies and for allocation status, but does without them if the server refuses. It returns what was
-// agreed.
-func (h *handshake) enter(export string) (params, error) {
+// agreed. With once, it first sends [wire.OptOnce].
+func (h *handshake) enter(export string, once bool) (params, error) {
 	p := params{payloadMax: wire.PayloadDefault}
+	if once {
+		if _, err := h.try(wire.OptOnce, nil, nil); err != nil {
+			return p, err
+		}
+	}
 	var err error
 	if p.structured, err = h.try(wire.OptStructuredReply, nil, nil); err != nil {
 		return p, err

@@ -53,6 +53,8 @@ const (
 	OptSetMetaContext  Option = 10
 	// OptPrivate is Tidemark's own. It is answered by one [RepPrivate], and may enter transmission as [OptGo] does.
 	OptPrivate Option = 0x54444d4b // "TDMK"
+	// OptOnce is Tidemark's own too. It says that the client opens the export as a new user, and will not reconnect.
+	OptOnce Option = 0x54444d31 // "TDM1"
 )
 
 // OptReply is the kind of an answer to an option. Those with [OptReplyError] set are refusals, whose data is a message

@@ -63,9 +63,18 @@ type AttachState struct {
 	Promotion events.Tag      `json:"promotion,omitempty"`
 	Reign     events.Tag      `json:"reign,omitempty"`
 	Seen      events.Position `json:"seen,omitzero"`
+	// Claim began the tag under which the client last attached. It waits for [events.LevelClaims].
+	Claim SeenClaim `json:"claim,omitzero"`
 	// Images are the images that the client has written to, so that refused writes can be preserved even if the image was
 	// removed.
 	Images []clientproto.Description `json:"images,omitempty"`
+}
+
+// SeenClaim identifies a claim. Its tag alone does not, because a site that is restored from an archive claims the same tags
+// again.
+type SeenClaim struct {
+	Tag   events.Tag   `json:"tag"`
+	Chain events.Chain `json:"chain"`
 }
 
 // AttachReply reports which requests of a client the journal has. All of them are safe.

@@ -9,6 +9,9 @@ const GuestImage = "tidemark-guest"
 // A value that is not empty raises a condition.
 const KeyUnprotectedDisks = "tidemark.guest.unprotected"
 
+// KeyStartedAt is the key, in the metadata of a guest's disk, that names the host for which the disk was last fenced.
+const KeyStartedAt = "tidemark.guest.started-at"
+
 // Requests for [GuestImage] alone, so that a key can be allowed a guest's record and not its disks. Each carries at most
 // [GuestBytesMax].
 var (

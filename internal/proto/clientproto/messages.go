@@ -41,6 +41,8 @@ type Name struct {
 type LookupRequest struct {
 	Name
 	Content bool `json:"content,omitempty"` // also return [Opened.Content], which is costly for a large image
+	// Flushed asks for [Opened.Content] unless a writer has unflushed changes. Such a lookup does not count as an open.
+	Flushed bool `json:"flushed,omitempty"`
 	// Mapped says that a block device has the right to write. It will not give that up, so it does not count as idle.
 	Mapped bool `json:"mapped,omitempty"`
 }
@@ -65,6 +67,11 @@ type Opened struct {
 	Content *events.Position `json:"content,omitempty"`
 	// Timeline comes with Content. It changes when the image may have gone back in time.
 	Timeline string `json:"timeline,omitempty"`
+	// Fence changes when the image's guest is started at another host. Only an owner of release 0.6.0 leaves it empty.
+	Fence string `json:"fence,omitempty"`
+	// HasWriter is set if the image is not shared, and another client has the right to write.
+	HasWriter bool `json:"has_writer,omitempty"`
+	Lenient   bool `json:"lenient,omitempty"` // as in [events.ClientPolicy]
 }
 
 // RightRequest specifies how a client waits for other writers.
@@ -96,6 +103,10 @@ type Recovery struct {
 	Open []clienttable.Subject `json:"open"`
 	// Read lists what it has read from the lost part of a history.
 	Read []Seen `json:"read,omitempty"`
+	// Common is the position up to which it knows this history, as of its last recovery.
+	Common events.Position `json:"common,omitzero"`
+	// Content has the version that it relies on, for each image that it has found in the lost part of a history.
+	Content map[events.ImageID]events.Position `json:"content,omitempty"`
 	// Yields is set by every client, because an owner of release 0.6.0 otherwise ends the holds that were handed over.
 	Yields bool `json:"yields,omitempty"`
 	// Freezes is set if it takes a [Freeze]. Programs do not.

@@ -29,6 +29,8 @@ const (
 	Unmap Verb = "unmap"
 	// Inspect returns an image's identity and content, and needs no mapping.
 	Inspect Verb = "inspect"
+	// Accept says that a person will be told of an image's loss, which may therefore end. It needs no mapping.
+	Accept Verb = "accept"
 	// Peers returns what the primary of an image awaits, and needs no mapping.
 	Peers Verb = "peers"
 	// Tether keeps an image open for a process that has an NBD session on it, until that process closes it or ends. The ID

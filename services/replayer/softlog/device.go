@@ -30,14 +30,14 @@ type device struct {
 // writes on top of the node's copy. base is the image's current state, in a copy that has reached the position applied.
 // image finds the image again for each request. cleared is the position at which an operator last cleared the image's
 // error about lost writes.
-func (l *Log) Export(info nbd.Info, base Base, image Image, applied, cleared events.Position) (nbd.Device, error) {
+func (l *Log) Export(ctx context.Context, info nbd.Info, base Base, image Image, applied, cleared events.Position) (nbd.Device, error) {
 	l.Retire(applied)
 	s, err := l.join(base.ID())
 	if err != nil {
 		return nil, err
 	}
 	d := &device{log: l, info: info, image: image, sessions: s, since: applied}
-	return l.losses.Guard(d, loss.Image{ID: base.ID()}, cleared), nil
+	return l.losses.Guard(ctx, d, loss.Found{Image: loss.Image{ID: base.ID()}, Cleared: cleared})
 }
 
 // Info implements [nbd.Device].

@@ -101,12 +101,13 @@ func (r *rig) open() {
 	var err error
 	r.log, err = Open(r.fs, r.folder, r.limit, slog.New(slog.DiscardHandler))
 	r.must(err)
-	r.connect()
+	r.connect(0)
 }
 
-func (r *rig) connect() {
+// connect begins a session. cleared is the position of an operator's last clear.
+func (r *rig) connect(cleared events.Position) {
 	var err error
-	r.device, err = r.log.Export(nbd.Info{}, &r.copy, &r.copy, r.applied, 0)
+	r.device, err = r.log.Export(context.Background(), nbd.Info{}, &r.copy, &r.copy, r.applied, cleared)
 	r.must(err)
 }
 
@@ -218,7 +219,7 @@ func TestOneWriterReadsWhatItWroteAndIsNeverRefused(t *testing.T) {
 	})
 }
 
-func TestARefusalTakesWhatStandsOnItAndFailsSessionsUntilOneWasTold(t *testing.T) {
+func TestARefusalTakesWhatStandsOnItAndFailsSessionsUntilAClear(t *testing.T) {
 	r := newRig(t, vfs.OS(), t.TempDir(), 1<<20)
 	r.must(errors.Join(r.write(0, "mine", false), r.write(objectSize, "apart", false), r.write(8, "on top", false)))
 	r.intrude()
@@ -226,14 +227,14 @@ func TestARefusalTakesWhatStandsOnItAndFailsSessionsUntilOneWasTold(t *testing.T
 		t.Errorf("taken: %v", got)
 	}
 	r.follow()
-	for i, next := range []func(){func() {}, r.connect, r.open} {
+	for i, next := range []func(){func() {}, func() { r.connect(0) }, r.open} {
 		next()
 		if err := r.write(0, "late", false); nbd.Errno(err) != wire.EIO {
 			t.Errorf("a write of session %d: %v", i, err)
 		}
 	}
 	r.must(r.device.Close(t.Context()))
-	r.connect()
+	r.connect(r.position + 1)
 	r.demand(0, "hers\x00\x00\x00\x00\x00")
 	if r.must(r.write(0, "anew", false)); !r.decide() {
 		t.Error("a write on what the owner has was refused")
@@ -253,7 +254,7 @@ func TestASessionDoesNotWriteOverWhatAnotherChangedUnderIt(t *testing.T) {
 			t.Errorf("shared: %v, and the write ends with %v", shared, err)
 		}
 		r.must(r.device.Close(t.Context()))
-		r.connect()
+		r.connect(r.position + 1)
 		r.must(r.write(0, "anew", false))
 	}
 }
@@ -264,11 +265,11 @@ func TestARefusedWriteDoesNotVanishUnderALaterSession(t *testing.T) {
 	r.intrude()
 	r.decide()
 	r.decide()
-	if _, err := r.log.Export(nbd.Info{}, &r.copy, &r.copy, r.applied, 0); !errors.Is(err, ErrLagging) {
+	if _, err := r.log.Export(t.Context(), nbd.Info{}, &r.copy, &r.copy, r.applied, 0); !errors.Is(err, ErrLagging) {
 		t.Errorf("a session while the refused write waits behind one that the copy lacks: %v", err)
 	}
 	r.follow()
-	_, err := r.log.Export(nbd.Info{}, &r.copy, &r.copy, r.applied, r.position+1) // an operator has cleared it
+	_, err := r.log.Export(t.Context(), nbd.Info{}, &r.copy, &r.copy, r.applied, r.position+1) // an operator has cleared it
 	r.must(err)
 	r.open()
 	r.demand(0, "hers")

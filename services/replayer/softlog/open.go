@@ -154,7 +154,9 @@ func (l *Log) Close() error {
 	err := l.trim(0)
 	if s := l.newest(); s != nil {
 		err = errors.Join(err, s.sync())
+		l.losses.Close()
 	} else {
+		l.losses.Discard()        // with no write left to deliver, no further loss can come
 		_ = l.fs.Remove(l.folder) // fails if it still holds losses or torn ends
 	}
 	return errors.Join(err, l.closeFiles())

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"log/slog"
 	"runtime"
 	"runtime/debug"
 
@@ -14,6 +15,7 @@ import (
 	"tidemark/internal/feature/usage"
 	"tidemark/internal/freezer"
 	"tidemark/internal/job"
+	"tidemark/internal/loss"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/frontlog"
@@ -67,6 +69,14 @@ func (p *process) rings() *ring.Folder {
 	return p.nats.Rings()
 }
 
+// openBindings loads what the node's NBD clients have opened. It returns nil if the process serves no NBD.
+func (p *process) openBindings(log *slog.Logger) (*loss.Tracker, error) {
+	if len(p.nbd) == 0 {
+		return nil, nil //nolint:nilnil // the services take nil
+	}
+	return loss.Open(vfs.OS(), p.node.Data, log.With("part", "nbd"))
+}
+
 // createServices creates the configured services and the dashboard, and collects the services' NBD exports.
 func (p *process) createServices(context.Context) error {
 	files := vfs.NewBounded(vfs.OS(), vfs.OpenFilesMax()) // one limit for all stores
@@ -75,6 +85,10 @@ func (p *process) createServices(context.Context) error {
 	load := &job.Load{}
 	p.repositories.RememberIn(vfs.OS(), p.node.Data, p.log)
 	siteLog := hints.LogAt(p.log, func() hints.Place { return hints.Place{Site: p.node.Site.Name, URL: p.node.URL} })
+	bindings, err := p.openBindings(siteLog)
+	if err != nil {
+		return err
+	}
 	for _, name := range p.cfg.services {
 		var s service
 		log := siteLog.With("service", name)
@@ -87,7 +101,7 @@ func (p *process) createServices(context.Context) error {
 				FS: files, Scrubs: scrubs, Load: load, Servers: p.servers(),
 				FrontLog: frontlog.Mode(p.cfg.journal.frontLog), Rings: p.rings(),
 				NATS: p.natsURL(), Timeouts: p.cfg.Timeouts.Journal,
-				Repositories: p.repositories, Freezer: freezer.At(string(p.cfg.freezer), p.cfg.data),
+				Repositories: p.repositories, Bindings: bindings, Freezer: freezer.At(string(p.cfg.freezer), p.cfg.data),
 			})
 			p.exports = append(p.exports, owner.Exports())
 			s = owner
@@ -97,7 +111,7 @@ func (p *process) createServices(context.Context) error {
 				Lost:            natsd.DivergedStores(p.natsDir()),
 				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability,
 				FS: files, Scrubs: scrubs, Load: load, Timeouts: p.cfg.Timeouts.Replayer,
-				Repositories: p.repositories,
+				Repositories: p.repositories, Bindings: bindings,
 			})
 			p.exports = append(p.exports, follower.Exports())
 			s = follower

@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/base/workqueue"
+	"tidemark/internal/host"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
@@ -417,18 +418,22 @@ func (cc *clientConn) awaitRight(ctx context.Context, h *handle, req clientproto
 func (cc *clientConn) answerLookup(
 	ctx context.Context, h *handle, s clienttable.Subject, req clientproto.LookupRequest,
 ) (clientproto.Opened, error) {
-	d, err := cc.lookUp(ctx, s, req.Name)
+	d, err := cc.lookUp(ctx, s, req)
 	opened := clientproto.Opened{Description: d, Cleared: cc.server.table.Cleared(d.Image)}
 	if err != nil || h == nil {
 		return opened, err
 	}
 	opened.Shared = h.image.Shared()
+	opened.Lenient = cc.server.table.Policy().Lenient
+	opened.Fence = host.FenceOf(h.image)
+	opened.HasWriter = h.Snapshot == 0 && !opened.Shared && cc.server.rights.hasOtherWriter(h.image, cc.id)
+	settled := !opened.HasWriter || h.activity.idleSince(h.activity.changes.Load())
 	// A block device never gives up its right to write. Its lookup counts as an unflushed change, so that other clients
 	// do not take it for an idle writer and wait for it.
 	if req.Mapped && h.Mode >= events.Writing {
 		h.activity.recordChange(false)
 	}
-	if req.Content && h.Snapshot == 0 {
+	if (req.Content || (req.Flushed && settled)) && h.Snapshot == 0 {
 		// The client's reads show all logged writes, but ContentVersion counts only the applied ones. So wait for those.
 		applier := cc.server.cfg.Applier
 		err = applier.AwaitApplied(ctx, applier.Marks().Logged.Position)
@@ -468,8 +473,8 @@ func extentsFor(ctx context.Context, h *handle, c clientproto.Call, bitmap strin
 // lookUp describes the named image or snapshot. If the name is empty, it describes the image or snapshot that s
 // identifies. The client has then just opened it, so lookUp first makes other clients deliver their cached writes to
 // it. If s is zero too, the empty result only confirms that the directory is served.
-func (cc *clientConn) lookUp(ctx context.Context, s clienttable.Subject, name clientproto.Name) (clientproto.Description, error) {
-	cfg := &cc.server.cfg
+func (cc *clientConn) lookUp(ctx context.Context, s clienttable.Subject, req clientproto.LookupRequest) (clientproto.Description, error) {
+	cfg, name := &cc.server.cfg, req.Name
 	if err := cfg.Ops.AwaitSettled(ctx); err != nil {
 		return clientproto.Description{}, toClientError(err)
 	}
@@ -477,7 +482,7 @@ func (cc *clientConn) lookUp(ctx context.Context, s clienttable.Subject, name cl
 		return clientproto.Description{}, nil
 	}
 	if name.Image == "" {
-		if h := cc.handle(s); h != nil && s.Snapshot == 0 {
+		if h := cc.handle(s); h != nil && s.Snapshot == 0 && !req.Flushed {
 			cc.server.rights.flushLeaseOnOpen(ctx, h.image, cc.id)
 		}
 		return cc.describe(s)

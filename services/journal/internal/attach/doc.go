@@ -6,6 +6,7 @@
 //	holds.go, barriers.go    opening and closing images; operations and orphans
 //	rights.go                one writer for each image, also among the node's NBD sessions; leases; hand-over
 //	recovery.go              when others wait for the clients' replays, their order, and evictions
+//	outdated.go              when a client that has only read cannot go on
 //	freeze.go                orders to gateways to freeze their hosts
 //	admin.go                 operators' requests; how long absent clients are remembered
 //

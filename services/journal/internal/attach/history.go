@@ -67,7 +67,16 @@ func (h history) currentTerm() events.TagClaimed { return h.latestExcept(isRouti
 // it, a site can later tell whether the client has missed a promotion (Promotion) or a loss of entries (Reign).
 func (h history) stateForClient(seen events.Position) api.AttachState {
 	promotion := h.latestExcept(keepsPrimary)
-	return api.AttachState{History: h.id, Promotion: rank(promotion), Reign: rank(h.currentTerm()), Seen: seen}
+	last := h.tags[len(h.tags)-1]
+	claim := api.SeenClaim{Tag: last.Tag, Chain: last.Mark.Chain}
+	return api.AttachState{History: h.id, Promotion: rank(promotion), Reign: rank(h.currentTerm()), Seen: seen, Claim: claim}
+}
+
+// hasReused reports whether this history has given the tag of a client's last position to other entries. A claim's chain
+// covers all that precedes it, and the process that has made the claim gives out each of the tag's positions once.
+func (h history) hasReused(s api.AttachState) bool {
+	another := func(t events.TagClaimed) bool { return t.Tag == s.Claim.Tag && t.Mark.Chain != s.Claim.Chain }
+	return s.Seen.Tag() >= s.Claim.Tag && slices.ContainsFunc(h.tags, another)
 }
 
 // rank returns a claim's tag, minus the [ForcedLead] tags that a forced promotion has skipped. Unlike tags, such ranks
@@ -139,6 +148,8 @@ func (h history) common(s api.AttachState) (events.Position, error) {
 		return h.end, nil
 	case s.History != h.id:
 		return 0, fault.New(fault.SplitBrain, "it is another directory than the one of this name that the client has used")
+	case h.hasReused(s):
+		return 0, fault.New(fault.SplitBrain, "the client has been at position %v, which stands for other changes here, as after a restore", s.Seen)
 	case found:
 		return min(s.Seen, end), nil
 	}

@@ -65,6 +65,36 @@ func TestWhatAClientHasInCommonWithAHistory(t *testing.T) {
 	}
 }
 
+func TestAPositionCountsTogetherWithItsChain(t *testing.T) {
+	t.Parallel()
+	first := events.TagClaimed{Tag: 10, Reason: events.TagOpened, Mark: events.Mark{Chain: 1}}
+	continued := func(chain events.Chain) history {
+		second := events.TagClaimed{
+			Tag: 20, Reason: events.TagOpened, Predecessor: events.Mark{Position: events.At(10, 7)}, Mark: events.Mark{Chain: chain},
+		}
+		return history{"h", []events.TagClaimed{first, second}, events.At(20, 30)}
+	}
+	original, restored := continued(2), continued(3)
+	seen := original.stateForClient(events.At(20, 3))
+	earlier, withoutChain := seen, seen
+	earlier.Seen = events.At(10, 5)
+	withoutChain.Claim = api.SeenClaim{}
+	for name, c := range map[string]struct {
+		here     history
+		client   api.AttachState
+		admitted bool
+	}{
+		"the original":                     {original, seen, true},
+		"a restored site":                  {restored, seen, false},
+		"a position from before the claim": {restored, earlier, true},
+		"a record of release 0.6.0":        {restored, withoutChain, true},
+	} {
+		if _, err := c.here.common(c.client); (err == nil) != c.admitted {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
 // A site skips its own earlier tags, so a forced promotion can have a far higher rank than its history explains.
 func TestAHighRankDoesNotPassOverAnUnknownPromotion(t *testing.T) {
 	t.Parallel()

@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
@@ -199,6 +200,7 @@ func (cc *clientConn) changeHold(ctx context.Context, e events.Entry) (err error
 	}
 	if takesCharge && err == nil {
 		srv.cfg.Unclosed.Remove(n.Image)
+		srv.cfg.Bindings.Overtake(host.LossImage(srv.cfg.Store, n.Image))
 	}
 	cc.refreshHandles(opened...)
 	return err

@@ -313,6 +313,10 @@ func (cc *clientConn) concludeRecovery(ctx context.Context, report clientproto.R
 		}
 	}
 
+	if err := errors.Join(cc.markOutdated(ctx, report, stale), cc.evictOvertaken(ctx)); err != nil {
+		return clientproto.RecoveryResult{}, err
+	}
+
 	notices := recoveryNotices(srv.table.Get(cc.id), report.Open, stale)
 	err := srv.logNotices(notices...)
 	onlyCloses := !slices.ContainsFunc(notices, func(n events.Notice) bool { return n.What != events.ImageHeld })
@@ -406,10 +410,7 @@ func (cc *clientConn) readIsLost(here history, seen clientproto.Seen) bool {
 	if soleWriter && version > h.Since {
 		return false // its own write, which was replayed or refused
 	}
-	// The read is not lost if the object now has that version, or a later one of the same tag. A later version can only
-	// have been replayed on top of the one that was read.
-	current := h.image.ObjectVersion(seen.Object)
-	return current < version || current.Tag() != version.Tag()
+	return here.lacks(version, h.image.ObjectVersion(seen.Object))
 }
 
 func (srv *Server) history() history {

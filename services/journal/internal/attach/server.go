@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/lease"
 	"tidemark/internal/host"
+	"tidemark/internal/loss"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
@@ -64,7 +65,8 @@ type Config struct {
 	Snapshots *ops.Snapshots
 	Sessions  *ops.Sessions
 	Unclosed  *freeze.Unclosed
-	Lease     *lease.Lease // of this node; nil if the site has no leases
+	Bindings  *loss.Tracker // of the node's NBD clients; may be nil
+	Lease     *lease.Lease  // of this node; nil if the site has no leases
 	// Claim returns the latest claim of this opening.
 	Claim func() *events.TagClaimed
 	// Undisputed and Awaited return those fields of [api.AttachReply].

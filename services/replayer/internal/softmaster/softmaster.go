@@ -332,7 +332,7 @@ func (s *Manager) Export(ctx context.Context, id events.DirectoryID, info nbd.In
 		case l != nil:
 			info.ReadOnly = image.ReadOnly()
 			base := baseImage{cfg: s.cfg, directory: id, id: image.ID(), log: l}
-			device, err := l.Export(info, image, base, r.Applied().Position, r.Clients().Cleared(image.ID()))
+			device, err := l.Export(ctx, info, image, base, r.Applied().Position, r.Clients().Cleared(image.ID()))
 			if !errors.Is(err, softlog.ErrLagging) || !wait.Sleep(ctx, pollInterval) {
 				return device, err
 			}

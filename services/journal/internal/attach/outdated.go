@@ -1,0 +1,85 @@
+package attach
+
+// This file decides whether a client without the right to write may go on after the directory has lost entries. A writer
+// needs no such check, because the replay of its right names the content that it builds on.
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
+)
+
+// forcedAfter reports whether the history has a forced promotion after a position.
+func (h history) forcedAfter(p events.Position) bool {
+	return slices.ContainsFunc(h.tags, func(t events.TagClaimed) bool { return t.Reason == events.TagForced && t.Mark.Position > p })
+}
+
+// lacks reports whether a version is lost. current is the version that has taken its place. If that is a later one of the
+// same tag, it can only have been replayed on top of the other.
+func (h history) lacks(version, current events.Position) bool {
+	return !h.has(version) && (current < version || current.Tag() != version.Tag())
+}
+
+// markOutdated adds to stale why the client must stop using those of its open images that are no longer as it knows them.
+// The caller holds the operation lock.
+func (cc *clientConn) markOutdated(ctx context.Context, report clientproto.Recovery, stale map[events.ImageID]string) error {
+	srv := cc.server
+	here := srv.history()
+	forced := report.Common != 0 && here.forcedAfter(report.Common)
+	if srv.table.Policy().Lenient || (!forced && len(report.Content) == 0) {
+		return nil
+	}
+	if err := srv.cfg.Writer.Drain(ctx); err != nil { // the last replays of other clients may still be in flight
+		return err
+	}
+	for _, s := range report.Open {
+		h := cc.handle(s)
+		if h == nil || s.Snapshot != 0 || h.Mode >= events.Writing || h.image.Shared() {
+			continue
+		}
+		// A writer from before the promotion goes on, and the client has expected its writes.
+		goesOn := func(w clienttable.ClientHold) bool { return w.Since <= report.Common || !here.has(w.Since) }
+		known, current := report.Content[s.Image], h.image.ContentVersion()
+		further := forced && current > report.Common && here.has(current)
+		switch {
+		case known != 0 && here.lacks(known, current) && !srv.window.hasRestored(known):
+			stale[s.Image] = fmt.Sprintf("it has found version %v of image %s, which is lost", known, h.image.Name())
+		case further && !slices.ContainsFunc(srv.rights.otherWriters(h.image, cc.id), goesOn):
+			stale[s.Image] = fmt.Sprintf("image %s has other changes at the promoted site than where it was opened", h.image.Name())
+		}
+	}
+	return nil
+}
+
+// evictOvertaken is called when a client has replayed late. Other clients may have opened its images meanwhile, as when the
+// guest was started again elsewhere. They have found older content, and must not build on that. The caller holds the
+// operation lock.
+func (cc *clientConn) evictOvertaken(ctx context.Context) error {
+	srv := cc.server
+	gap := max(cc.gap, srv.table.Get(cc.id).Gap)
+	if gap == 0 || srv.table.Policy().Lenient {
+		return nil
+	}
+	here, replayed := srv.history(), srv.table.All().Replayed
+	overtaken := func(h clienttable.Hold) bool {
+		return h.Mode == events.Reserving && here.has(h.Since) && gap < h.Since && h.Since < replayed[h.Image]
+	}
+	for _, h := range srv.table.Holds(overtaken) {
+		image, ok := srv.cfg.Store.Image(h.Image)
+		if !ok || h.Client == cc.id || image.Shared() || image.ContentVersion() <= gap {
+			continue
+		}
+		why := fmt.Sprintf("lost writes to image %s were replayed after it had opened the image", image.Name())
+		if err := srv.disconnect(ctx, h.Client); err != nil {
+			return err
+		}
+		if err := srv.logNotices(events.Notice{What: events.ClientEvicted, Client: h.Client, Image: h.Image, Text: why}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
