@@ -319,12 +319,14 @@ func TestLateReplayFailsAGuestThatHasStartedMeanwhile(t *testing.T) {
 	earlier, later := s.host("earlier", gateway.Config{}), s.host("later", gateway.Config{})
 	point := s.point()
 	guest := earlier.connect().put(0, 'a')
+	s.bindings = sitetest.Folder(t)
 	s.promoteByForce(point)
 	s.back("later")
-	twin := later.connect().want("")
+	twin, direct := later.connect().want(""), s.connect(s.owner.Exports(), "n").want("")
 	s.back("earlier")
 	guest.want("a")
 	twin.wantEIO()
+	direct.wantEIO()
 }
 
 func TestRestoredSiteIsNoticedAlthoughItHasReusedTheNumbers(t *testing.T) {

@@ -275,8 +275,21 @@ func TestARefusedWriteDoesNotVanishUnderALaterSession(t *testing.T) {
 	r.demand(0, "hers")
 }
 
+// failingAt returns a disk at which the nth operation of a kind fails, among those on the log's own files.
+func failingAt(kind vfstest.OpKind, n int, err error) vfs.FS {
+	return vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		if op.Kind != kind || filepath.Ext(op.Name) != suffix {
+			return nil
+		}
+		if n--; n == 0 {
+			return err
+		}
+		return nil
+	})
+}
+
 func TestThePiecesOfAFailedWriteAreDelivered(t *testing.T) {
-	r := newRig(t, vfstest.NewFaulty(vfs.OS(), vfstest.FailNth(vfstest.OpWrite, 2, syscall.ENOSPC)), t.TempDir(), 1<<20)
+	r := newRig(t, failingAt(vfstest.OpWrite, 2, syscall.ENOSPC), t.TempDir(), 1<<20)
 	err := r.log.change(&sessions{}, 0, large{&r.copy}, zeroed, 0, large{}.Size(), nil)
 	if writes, _ := r.log.Undelivered(); err == nil || writes != 1 || len(r.log.wrote) == 0 {
 		t.Errorf("%v: %d writes are undelivered, and %d told", err, writes, len(r.log.wrote))
@@ -299,7 +312,7 @@ func TestATornEndIsSaved(t *testing.T) {
 	r.must(r.write(0, "W", false))
 	r.open()
 	r.demand(0, "Whole")
-	if again := r.log.writes[1]; len(r.files()) != 2 || again.Epoch == torn.Epoch {
+	if again := r.log.writes[1]; len(r.files()) != 4 || again.Epoch == torn.Epoch { // two files have the bindings
 		t.Errorf("files %v, and the next write is %+v", r.files(), again.head)
 	}
 }
@@ -365,7 +378,7 @@ func TestAFullLogTakesMoreOnceItIsDelivered(t *testing.T) {
 }
 
 func TestAFailedWriteLeavesNothingAndAFailedSyncIsForGood(t *testing.T) {
-	r := newRig(t, vfstest.NewFaulty(vfs.OS(), vfstest.FailNth(vfstest.OpWrite, 2, syscall.ENOSPC)), t.TempDir(), 1<<20)
+	r := newRig(t, failingAt(vfstest.OpWrite, 2, syscall.ENOSPC), t.TempDir(), 1<<20)
 	r.must(r.write(0, "first", false))
 	if err := r.write(0, string(make([]byte, 1000)), false); fault.CodeOf(err) != fault.NoSpace {
 		t.Fatalf("at a full disk: %v", err)
@@ -374,7 +387,7 @@ func TestAFailedWriteLeavesNothingAndAFailedSyncIsForGood(t *testing.T) {
 	r.open()
 	r.demand(0, "First")
 
-	r = newRig(t, vfstest.NewFaulty(vfs.OS(), vfstest.FailNth(vfstest.OpSync, 1, syscall.EIO)), t.TempDir(), 1<<20)
+	r = newRig(t, failingAt(vfstest.OpSync, 1, syscall.EIO), t.TempDir(), 1<<20)
 	if r.write(0, "a", true) == nil || r.log.Sync() == nil || r.write(0, "b", false) == nil {
 		t.Error("the log goes on after a failed sync")
 	}

@@ -36,6 +36,7 @@ type clientConn struct {
 	known       []clientproto.Description // see [api.AttachState]
 	admitted    events.Position           // the journal's end at admission, which the client stores before it sends anything
 	gap         events.Position           // the client has seen lost entries after this position; zero if none
+	late        bool                      // no recovery was running at admission
 	conn        *transport.Conn
 	cancel      context.CancelFunc
 	working     sync.WaitGroup

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/host"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
 )
@@ -64,21 +65,29 @@ func (cc *clientConn) evictOvertaken(ctx context.Context) error {
 	if gap == 0 || srv.table.Policy().Lenient {
 		return nil
 	}
-	here, replayed := srv.history(), srv.table.All().Replayed
-	overtaken := func(h clienttable.Hold) bool {
-		return h.Mode == events.Reserving && here.has(h.Since) && gap < h.Since && h.Since < replayed[h.Image]
-	}
-	for _, h := range srv.table.Holds(overtaken) {
-		image, ok := srv.cfg.Store.Image(h.Image)
-		if !ok || h.Client == cc.id || image.Shared() || image.ContentVersion() <= gap {
+	here := srv.history()
+	for id, replayed := range srv.table.All().Replayed {
+		image, ok := srv.cfg.Store.Image(id)
+		if !ok || replayed <= gap || image.Shared() || image.ContentVersion() <= gap {
 			continue
 		}
 		why := fmt.Sprintf("lost writes to image %s were replayed after it had opened the image", image.Name())
-		if err := srv.disconnect(ctx, h.Client); err != nil {
-			return err
+		if cc.late && replayed > cc.admitted { // during a recovery, the node's own NBD clients wait
+			srv.cfg.Bindings.Fail(host.LossImage(srv.cfg.Store, id), why)
 		}
-		if err := srv.logNotices(events.Notice{What: events.ClientEvicted, Client: h.Client, Image: h.Image, Text: why}); err != nil {
-			return err
+		overtaken := func(h clienttable.Hold) bool {
+			return h.Image == id && h.Mode == events.Reserving && here.has(h.Since) && gap < h.Since && h.Since < replayed
+		}
+		for _, h := range srv.table.Holds(overtaken) {
+			if h.Client == cc.id {
+				continue
+			}
+			if err := srv.disconnect(ctx, h.Client); err != nil {
+				return err
+			}
+			if err := srv.logNotices(events.Notice{What: events.ClientEvicted, Client: h.Client, Image: id, Text: why}); err != nil {
+				return err
+			}
 		}
 	}
 	return nil

@@ -306,6 +306,8 @@ func (srv *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.
 		}
 	}
 
+	cc.late = !srv.Recovering()
+
 	subject := api.HostSubject(cfg.Dir.ID, api.ClientConn)
 	offered, err := transport.Make(ctx, cfg.Dir.Service.Bus.Conn(), subject, req.Inbox, cfg.NATS)
 	if err != nil {
