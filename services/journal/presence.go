@@ -6,7 +6,10 @@ import (
 	"errors"
 	"io/fs"
 	"log/slog"
+	"os"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -31,6 +34,7 @@ const (
 // presenceRecord says when a node last ran, and what has happened since its last long absence.
 type presenceRecord struct {
 	At       time.Time `json:"at"`
+	Boot     string    `json:"boot,omitempty"` // of the machine
 	Returned bool      `json:"returned,omitempty"`
 	// Ran is the running time since the return, by the monotonic clock.
 	Ran time.Duration `json:"ran,omitempty"`
@@ -40,12 +44,15 @@ type presenceRecord struct {
 
 // atStart returns the record of a node that starts at now, given the record r from its last run. If the node was down
 // for more than longAbsence, the new record says that it has returned from a long absence. The same applies if the
-// clock has gone back, because the length of the absence is then unknown.
-func (r presenceRecord) atStart(now time.Time) presenceRecord {
-	if away := now.Sub(r.At); away < 0 || away > longAbsence {
+// length of the absence is unknown: if the clock has gone back, or if the machine has booted and its hardware clock,
+// whose time is in hardware, has not run meanwhile. The system's clock then goes on from where it stopped.
+func (r presenceRecord) atStart(now time.Time, boot string, hardware time.Time) presenceRecord {
+	hasBooted := r.Boot != "" && r.Boot != boot
+	if away := now.Sub(r.At); away < 0 || away > longAbsence || (hasBooted && hardware.Before(r.At)) {
 		r = presenceRecord{Returned: true}
 	}
 	r.At = now
+	r.Boot = boot
 	return r
 }
 
@@ -55,7 +62,7 @@ func (r presenceRecord) ranUntil(now time.Time) presenceRecord {
 	r.Ran += now.Sub(r.At)
 	r.At = now
 	if !r.Returned || r.Ran > returnMax {
-		return presenceRecord{At: now}
+		return presenceRecord{At: now, Boot: r.Boot}
 	}
 	return r
 }
@@ -71,8 +78,18 @@ type presence struct {
 	record presenceRecord
 }
 
+// hardwareClock returns the time of the machine's hardware clock, or zero if it has none that works.
+func hardwareClock() time.Time {
+	text, _ := os.ReadFile("/sys/class/rtc/rtc0/since_epoch") // no text is no number either
+	seconds, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
+	if err != nil {
+		return time.Time{}
+	}
+	return time.Unix(seconds, 0)
+}
+
 // load reads the node's last record at its start. A record that cannot be read counts as a long absence.
-func (p *presence) load(now time.Time) {
+func (p *presence) load(now time.Time, boot string, hardware time.Time) {
 	var last presenceRecord
 	switch data, err := vfs.ReadWhole(p.fs, p.file); {
 	case errors.Is(err, fs.ErrNotExist): // a new node, or the data of a release up to 0.4.0
@@ -82,7 +99,7 @@ func (p *presence) load(now time.Time) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.record = last.atStart(now)
+	p.record = last.atStart(now, boot, hardware)
 }
 
 func (p *presence) save(now time.Time) error {

@@ -36,7 +36,7 @@ func TestGuestsAwaitPeersOnlyAfterALongAbsence(t *testing.T) {
 			}
 		}
 		p := &presence{fs: vfs.OS(), file: file}
-		p.load(now.Add(run.down))
+		p.load(now.Add(run.down), run.name, now.Add(run.down))
 		now = now.Add(run.down + run.ran)
 		got := p.awaited("web", run.silent, now)
 		if len(got.Sites) == 0 {
@@ -44,6 +44,26 @@ func TestGuestsAwaitPeersOnlyAfterALongAbsence(t *testing.T) {
 		}
 		if err := p.save(now); err != nil || got.For != run.waited {
 			t.Fatalf("%s: %+v, want a wait of %v so far: %v", run.name, got, run.waited, err)
+		}
+	}
+}
+
+func TestABootWithoutAHardwareClockIsALongAbsence(t *testing.T) {
+	stopped := time.Unix(1e9, 0)
+	now := stopped.Add(time.Minute)
+	for name, c := range map[string]struct {
+		boot     string
+		hardware time.Time
+		long     bool
+	}{
+		"a clock that works":       {"second", now, false},
+		"no clock":                 {"second", time.Time{}, true},
+		"an empty battery":         {"second", stopped.AddDate(-5, 0, 0), true},
+		"a restart of the process": {"first", time.Time{}, false},
+	} {
+		last := presenceRecord{At: stopped, Boot: "first"}.ranUntil(stopped)
+		if got := last.atStart(now, c.boot, c.hardware).Returned; got != c.long {
+			t.Errorf("%s: a long absence is %v, want %v", name, got, c.long)
 		}
 	}
 }

@@ -177,7 +177,7 @@ func (s *Service) Run(ctx context.Context) error {
 	endDirectories := s.directories.Begin(inner)
 	defer endDirectories()
 
-	s.presence.load(time.Now())
+	s.presence.load(time.Now(), s.deps.Boot, hardwareClock())
 	group.Go(func() error {
 		// Record the node as present only once the service is ready. Until then, the time counts as an absence.
 		if wait.Receive(inner, s.started) {

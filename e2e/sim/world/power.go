@@ -40,6 +40,13 @@ func (h *Host) newBootID() error {
 	return os.WriteFile(file, []byte(uuid.New().String()+"\n"), 0o600)
 }
 
+// addHardwareClock gives a host a hardware clock that counts as working, because its time is later than any in a scenario.
+func (h *Host) addHardwareClock() error {
+	file := filepath.Join(kernel.Root, h.Name+".rtc")
+	h.machine.Private["/sys/class/rtc/rtc0/since_epoch"] = file
+	return os.WriteFile(file, []byte("9000000000\n"), 0o600)
+}
+
 // SetSyncs changes how a host's disk syncs. When they have failed and work again, the operator restarts the service, as the
 // manual demands.
 func (w *World) SetSyncs(h *Host, to kernel.Syncs) error {

@@ -111,7 +111,7 @@ func (w *World) addHost(name string) (*Host, error) {
 		machine: &kernel.Machine{Clock: w.outside.Clock, Private: map[string]string{}}, world: w,
 	}
 	w.Hosts = append(w.Hosts, h)
-	return h, h.newBootID()
+	return h, errors.Join(h.newBootID(), h.addHardwareClock())
 }
 
 // AddSite starts a site whose nodes are NAME1, NAME2 and so on, with further flags for `serve`.
