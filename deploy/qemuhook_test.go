@@ -96,6 +96,18 @@ func TestHookTellsOfEveryDomainThatStarts(t *testing.T) {
 	})
 }
 
+func TestHookAsksAboutARenamedGuest(t *testing.T) {
+	const refusing = `env() { return 5; }`
+	eachShell(t, func(t *testing.T, h hookHost) {
+		h.write("old-x@52:54:00:00:00:01", "")
+		for mac, refused := range map[string]bool{"52:54:00:00:00:01": true, "52:54:00:00:00:02": false} {
+			if out, err := h.run(refusing, plainDomain+"<mac address='"+mac+"'/>", "prepare"); (err != nil) != refused {
+				t.Errorf("a domain with the address %s: %v: %s", mac, err, out)
+			}
+		}
+	})
+}
+
 func TestHookPassesOnItsInputAndTheWait(t *testing.T) {
 	const echo = `env() { printf '%s|' "$@"; while IFS= read -r got; do printf '%s\n' "$got"; done; }`
 	eachShell(t, func(t *testing.T, h hookHost) {

@@ -239,6 +239,10 @@ func (h *hook) prepareStart(ctx context.Context, r record.Record, boots bool) er
 		return err
 	}
 
+	if err := h.checkOverlays(ctx); err != nil {
+		return err
+	}
+
 	// The gateway may remember that writes of an earlier run were lost, and would give the guest I/O errors for that.
 	// The loss is accepted at the first start under a permit. It is also accepted at a boot that an operator has
 	// commanded, or that follows the watcher's refusal to resume the guest.
@@ -382,7 +386,8 @@ func (h *hook) release(ctx context.Context, reason string) error {
 	}
 
 	h.timeout = min(h.timeout, briefTimeout)
-	return h.withRecord(ctx, h.timeout, func(ctx context.Context, image record.Device, r record.Record) error {
+	overlaysErr := h.noteOverlays(ctx)
+	return errors.Join(overlaysErr, h.withRecord(ctx, h.timeout, func(ctx context.Context, image record.Device, r record.Record) error {
 		next, err := stopped(ctx, r)
 		// rewrite locks the record, and taking that lock is itself a write. So call it only if the record changes.
 		if err == nil && (update{old: r, next: next}).changes() {
@@ -396,5 +401,5 @@ func (h *hook) release(ctx context.Context, reason string) error {
 		// them, so that the next start notices if a resync has undone that fail-over.
 		_, timelinesErr := h.noteTimelines(ctx)
 		return errors.Join(err, timelinesErr)
-	})
+	}))
 }

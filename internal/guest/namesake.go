@@ -1,22 +1,29 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
+	"encoding/xml"
+	"errors"
 	"fmt"
 	"os"
 	"path"
 	"strings"
 
+	"libvirt.org/go/libvirtxml"
+
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/prose"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/proto/hints"
 )
 
 // oldPrefix begins the markers by which the hook knows a guest's old XML under a new UUID. Each stands for the domain's
-// name together with a trait: the location of an old disk, or a MAC address if that location is not known. The
-// name is plain, so that the hook's script calls the program for no other unlabelled domain.
+// name together with a trait: the location of an old disk, or a MAC address if that location is not known. A
+// further marker has a MAC address in place of the name, which a renamed domain keeps. Name and address are plain, so
+// that the hook's script calls the program for no other unlabelled domain.
 const oldPrefix = "old-"
 
 func oldSuffix(domain, trait string) string {
@@ -27,34 +34,64 @@ func oldMarker(uuid, domain, trait string) string {
 	return path.Join(permitFolder, oldPrefix+uuid+oldSuffix(domain, trait))
 }
 
+// DiskLocation says where a source's data is. It is empty for no source, and for one that qemu does not copy.
+func DiskLocation(s *libvirtxml.DomainDiskSource) string {
+	switch {
+	case s == nil:
+	case s.File != nil:
+		return s.File.File
+	case s.Block != nil:
+		return s.Block.Dev
+	case s.Volume != nil:
+		return "volume " + s.Volume.Pool + "/" + s.Volume.Volume
+	case s.Network != nil:
+		address := func(h libvirtxml.DomainDiskSourceHost) string { return cmp.Or(h.Socket, h.Name+":"+h.Port) }
+		hosts := lists.Map(s.Network.Hosts, address)
+		return fmt.Sprintf("%s (%s at %s)", s.Network.Name, s.Network.Protocol, strings.Join(hosts, ","))
+	}
+	return ""
+}
+
 // MarkOldDisk notes at the host that a guest no longer uses the disk at a location, such as a file. The hook can then
 // refuse the guest's old XML, even if it is defined again under a new UUID.
 func (h Host) MarkOldDisk(ctx context.Context, d *hypervisor.Domain, location string) error {
-	return h.Conn.Files().Touch(ctx, oldMarker(d.UUID(), d.Name(), location))
+	defined, err := describe(ctx, d, hypervisor.Inactive)
+	for _, mac := range defined.MACs {
+		err = errors.Join(err, h.Conn.Files().Touch(ctx, oldMarker(d.UUID(), mac.Address, location)))
+	}
+	return errors.Join(err, h.Conn.Files().Touch(ctx, oldMarker(d.UUID(), d.Name(), location)))
 }
 
 // checkNamesake fails if an unprotected domain is a protected guest's old XML, defined again under a new UUID. That
-// domain would run on outdated disks. Marker files reveal it: each stands for a guest's name together with a trait,
-// which is the location of a disk from before the protection, or a MAC address.
+// domain would run on outdated disks. Marker files reveal it; see [oldPrefix].
 func (root localFiles) checkNamesake(ctx context.Context, d domain) error {
 	// The error is ignored, because a failure of Tidemark must not keep an unprotected domain from starting.
 	names, _ := root.List(ctx, permitFolder)
 	var markers []string
-	match := func(trait, file string) { // file is empty unless the trait is a disk's file
+	match := func(key, trait, file string) { // a marker that is older than file, if that is given, does not count
 		for _, name := range names {
 			marker := path.Join(permitFolder, name)
-			hasTrait := strings.HasSuffix(name, oldSuffix(d.Name, trait))
+			hasTrait := strings.HasSuffix(name, oldSuffix(key, trait))
 			ofOtherGuest := !strings.HasPrefix(name, oldPrefix+d.UUID)
 			if hasTrait && ofOtherGuest && !root.writtenAfter(file, marker) {
 				markers = append(markers, marker)
 			}
 		}
 	}
-	for _, k := range d.Disks {
-		match(k.Source.location(), k.Source.File)
+	var devices struct {
+		Disks []libvirtxml.DomainDisk `xml:"devices>disk"`
+	}
+	_ = xml.Unmarshal([]byte(d.text), &devices) // as above
+	for _, k := range devices.Disks {
+		location := DiskLocation(k.Source)
+		match(d.Name, location, location)
+		// With the guest's MAC address too, it is no new guest, even if the disk was written since.
+		for _, mac := range d.MACs {
+			match(mac.Address, location, "")
+		}
 	}
 	for _, mac := range d.MACs {
-		match(mac.Address, "")
+		match(d.Name, mac.Address, "")
 	}
 	if len(markers) == 0 {
 		return nil

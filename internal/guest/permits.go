@@ -24,6 +24,7 @@ const (
 	lossNote   = "loss"   // see [hook.acceptLosses]
 
 	isolatedNote = "isolated" // see [hook.isolate]
+	overlaysNote = "overlays" // see [hook.noteOverlays]
 )
 
 // files are those of a hypervisor. Commands reach them through libvirt, and the hook directly.

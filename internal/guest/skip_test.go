@@ -136,11 +136,38 @@ func TestHookRefusesAFileInPlaceOfAnImage(t *testing.T) {
 	a.must(a.call("prepare"))
 }
 
+func TestHookRefusesAnOverlayWhoseImageHasChanged(t *testing.T) {
+	a, _ := twoHookHosts(t)
+	direct := webWith(t, Label{}, diskOnImage("vda", "a")).text
+	chain := strings.ReplaceAll(diskOnImage("", "a"), "disk>", "backingStore>")
+	overlaid := webWith(t, Label{}, strings.Replace(diskOnFile("vda", "/top"), "<target", chain+"<target", 1)).text
+	written := func(after time.Duration) {
+		a.must(os.Chtimes(a.files.path("/top"), time.Time{}, time.Now().Add(after)))
+	}
+	a.must(a.files.Touch(t.Context(), "/top"))
+	written(-time.Minute)
+	a.image.version = "first"
+
+	a.xml = overlaid
+	a.must(a.call("prepare started release prepare started release"))
+	a.image.version = "rolled back"
+	a.refuses(fault.Busy, "prepare")
+
+	a.xml = direct
+	a.must(a.call("prepare started release"))
+	a.xml = overlaid
+	a.refuses(fault.Busy, "prepare")
+	written(time.Minute) // it is made again
+	a.must(a.call("prepare"))
+}
+
 func TestHookKnowsOldXMLUnderAnotherUUID(t *testing.T) {
 	a, _ := twoHookHosts(t)
 	for _, file := range []string{"/old", "/reused", oldMarker(webUUID, "web", "/old"), oldMarker(webUUID, "web", "/reused"), oldMarker(webUUID, "web", "52:54")} {
 		a.must(a.files.Touch(t.Context(), file))
 	}
+	a.must(a.files.Touch(t.Context(), oldMarker(webUUID, "52:55", "/reused")))
+	a.must(a.files.Touch(t.Context(), oldMarker(webUUID, "web", "old (nbd at store:10809)")))
 	a.must(os.Chtimes(a.files.path("/reused"), time.Time{}, time.Now().Add(time.Hour)))
 	for _, c := range []struct {
 		name, uuid, device string
@@ -151,6 +178,9 @@ func TestHookKnowsOldXMLUnderAnotherUUID(t *testing.T) {
 		{"rescue", "new", diskOnFile("vda", "/old"), false},
 		{"web", webUUID, diskOnFile("vda", "/old"), false}, // the script decides that, by the marker of the UUID
 		{"web", "new", `<interface><mac address='52:54'/></interface>`, true},
+		{"renamed", "new", diskOnFile("vda", "/reused") + `<interface><mac address='52:55'/></interface>`, true},
+		{"renamed", "new", diskOnFile("vda", "/new") + `<interface><mac address='52:55'/></interface>`, false},
+		{"web", "new", `<disk type='network'><source protocol='nbd' name='old'><host name='store' port='10809'/></source></disk>`, true},
 		{"web", "new", diskOnFile("vda", "/old"), true},
 	} {
 		a.xml = `<domain><name>` + c.name + `</name><uuid>` + c.uuid + `</uuid><devices>` + c.device + `</devices></domain>`

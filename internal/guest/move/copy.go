@@ -9,6 +9,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/guest"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/proto/hints"
 )
@@ -60,7 +61,7 @@ func (m *mover) move(ctx context.Context, target string, to destination) error {
 		return err
 	}
 
-	i := &intent{Domain: m.domain.UUID(), Stage: copying, From: location(old.Source)}
+	i := &intent{Domain: m.domain.UUID(), Stage: copying, From: guest.DiskLocation(old.Source)}
 	if i.Copy, i.disk, err = to.choose(ctx, old, v.state.Active()); err != nil {
 		return err
 	}

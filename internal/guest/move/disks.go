@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/device"
+	"tidemark/internal/guest"
 	"tidemark/internal/guest/hypervisor"
 )
 
@@ -33,28 +34,10 @@ func diskOf(d *libvirtxml.Domain, target string) disk {
 
 func removable(d disk) bool { return d.Device == "cdrom" || d.Device == "floppy" }
 
-// location says where a source's data is. It is empty for no source, and for one that qemu does not copy.
-func location(s *libvirtxml.DomainDiskSource) string {
-	switch {
-	case s == nil:
-	case s.File != nil:
-		return s.File.File
-	case s.Block != nil:
-		return s.Block.Dev
-	case s.Volume != nil:
-		return "volume " + s.Volume.Pool + "/" + s.Volume.Volume
-	case s.Network != nil:
-		address := func(h libvirtxml.DomainDiskSourceHost) string { return cmp.Or(h.Socket, h.Name+":"+h.Port) }
-		hosts := lists.Map(s.Network.Hosts, address)
-		return fmt.Sprintf("%s (%s at %s)", s.Network.Name, s.Network.Protocol, strings.Join(hosts, ","))
-	}
-	return ""
-}
-
 // imageOf returns the Tidemark image that a disk uses, and how it is attached: over NBD at the gateway's socket, or as
 // a mapped device. For any other disk, both results are empty.
 func imageOf(d disk, gateway string) (events.ImageName, Attachment) {
-	export, mapped := strings.CutPrefix(location(d.Source), device.LinksDefault+"/")
+	export, mapped := strings.CutPrefix(guest.DiskLocation(d.Source), device.LinksDefault+"/")
 	attachment := Device
 	if !mapped {
 		if d.Source == nil || d.Source.Network == nil {
@@ -105,7 +88,7 @@ func obstacle(d disk) string {
 		return "is a removable medium: eject it"
 	case d.Device == "lun":
 		return "passes SCSI commands to a device: make it device='disk', or detach it"
-	case location(d.Source) == "":
+	case guest.DiskLocation(d.Source) == "":
 		return "is no file, block device, volume or network disk: detach it"
 	case d.Shareable != nil:
 		return "is shareable, and other guests would stay on the old disk: detach it"
@@ -120,7 +103,7 @@ func obstacle(d disk) string {
 // mismatch says how next, a disk in the definition for the next start, differs from live, the disk that the guest has
 // now. It returns "" if they agree.
 func mismatch(live, next disk) string {
-	switch now, then := location(live.Source), location(next.Source); {
+	switch now, then := guest.DiskLocation(live.Source), guest.DiskLocation(next.Source); {
 	case next.Target == nil:
 		return "is not in the definition: add it there with `virsh attach-disk --config`, or detach it"
 	case now != then:
@@ -134,9 +117,9 @@ func mismatch(live, next disk) string {
 // so needs no warning.
 func leftOut(d *libvirtxml.Domain, inside func(disk) bool) (notes []string) {
 	for _, k := range d.Devices.Disks {
-		if removable(k) && location(k.Source) != "" && !inside(k) {
+		if removable(k) && guest.DiskLocation(k.Source) != "" && !inside(k) {
 			notes = append(notes, fmt.Sprintf("the medium in %s, %s, is not copied: at another host that drive is empty",
-				k.Target.Dev, location(k.Source)))
+				k.Target.Dev, guest.DiskLocation(k.Source)))
 		}
 	}
 	if len(d.Devices.Filesystems)+len(d.Devices.Hostdevs) > 0 {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"tidemark/events"
+	"tidemark/internal/guest"
 	"tidemark/internal/guest/hypervisor"
 )
 
@@ -35,7 +36,9 @@ type intent struct {
 func (i *intent) target() string { return i.disk.Target.Dev }
 
 // isCopy reports whether a disk is on the intent's copy.
-func (i *intent) isCopy(d disk) bool { return location(d.Source) == location(i.disk.Source) }
+func (i *intent) isCopy(d disk) bool {
+	return guest.DiskLocation(d.Source) == guest.DiskLocation(i.disk.Source)
+}
 
 // hasJob reports whether qemu is still copying for the intent.
 func (i *intent) hasJob(v view) bool {
@@ -85,7 +88,7 @@ func (i *intent) outcome(v view, qemuHasLeft bool) outcome {
 		return switched
 	case qemuHasLeft:
 		return unnoticed
-	case location(live.Source) != i.From, i.isCopy(diskOf(v.next, i.target())): // the domain was changed by hand
+	case guest.DiskLocation(live.Source) != i.From, i.isCopy(diskOf(v.next, i.target())): // the domain was changed by hand
 		return doubtful
 	case i.Stage == switching && v.state != hypervisor.Paused: // the guest may have been resumed on the copy by hand
 		return doubtful

@@ -50,7 +50,7 @@ func (m *mover) settle(ctx context.Context, i *intent) (outcome, error) {
 		m.unmap(ctx, i.From)
 		m.markOld(ctx, i)
 	case doubtful:
-		m.unmap(ctx, location(i.disk.Source))
+		m.unmap(ctx, guest.DiskLocation(i.disk.Source))
 		m.warnf("an interrupted move has left %s. It has no writes that the guest lacks, unless you resumed the guest or changed its disks by hand: otherwise remove it", i.Copy)
 	case abandoned:
 		if err := m.discard(ctx, i); err != nil {
@@ -94,7 +94,7 @@ func (m *mover) conclude(ctx context.Context, i *intent) (outcome, error) {
 	// qemu whether it really uses that disk.
 	usesNamedSource := true
 	live := diskOf(v.live, i.target())
-	if v.state.Active() && i.Stage == switching && location(live.Source) == i.From {
+	if v.state.Active() && i.Stage == switching && guest.DiskLocation(live.Source) == i.From {
 		usesNamedSource, err = m.domain.UsesSource(ctx, live.Source.Index)
 	}
 	return i.outcome(v, !usesNamedSource), err
@@ -140,7 +140,7 @@ func (m *mover) discard(ctx context.Context, i *intent) error {
 	if err := m.Host.Revoke(ctx, m.domain.UUID(), image); err != nil { // the name may go to another guest's disk
 		return err
 	}
-	m.unmap(ctx, location(i.disk.Source))
+	m.unmap(ctx, guest.DiskLocation(i.disk.Source))
 	return m.discardImage(ctx, i)
 }
 
