@@ -262,7 +262,7 @@ type Image struct {
 // Open opens an image for reading and writing. Unless the image has the feature shared, Open fails while another writer
 // is connected, and revokes the right of a writer that is disconnected.
 func (d *Directory) Open(ctx context.Context, image string) (*Image, error) {
-	opened, err := d.dir.Open(ctx, image, "", false)
+	opened, err := d.open(ctx, image, "", false)
 	if err != nil {
 		return nil, public(err)
 	}
@@ -279,6 +279,13 @@ func (d *Directory) Open(ctx context.Context, image string) (*Image, error) {
 	return i, nil
 }
 
+func (d *Directory) open(ctx context.Context, image, snapshot string, readOnly bool) (*gateway.Image, error) {
+	if err := d.dir.Admit(ctx, image, snapshot); err != nil {
+		return nil, err
+	}
+	return d.dir.Open(ctx, image, snapshot, readOnly)
+}
+
 // OpenReadOnly opens IMAGE or IMAGE@SNAPSHOT for reading.
 func (d *Directory) OpenReadOnly(ctx context.Context, name string) (*Image, error) {
 	image, snapshot, isSnapshot := strings.Cut(name, "@")
@@ -287,7 +294,7 @@ func (d *Directory) OpenReadOnly(ctx context.Context, name string) (*Image, erro
 			return nil, refuse(fault.Usage, "snapshot of %.100q: %w", name, err)
 		}
 	}
-	opened, err := d.dir.Open(ctx, image, snapshot, true)
+	opened, err := d.open(ctx, image, snapshot, true)
 	if err != nil {
 		return nil, public(err)
 	}

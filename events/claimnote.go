@@ -16,6 +16,8 @@ type ClaimNote struct {
 
 	// ReplacedBy is set on each claim of a replaced primary, up to its demotion: the name of the site that was promoted.
 	ReplacedBy string
+	// OutdatedBy is set in its place while guests keep the primary from giving way.
+	OutdatedBy string
 	// Promotion is the tag of that promotion, and PromotedAt its time by that site's clock.
 	Promotion  Tag
 	PromotedAt Instant
@@ -40,6 +42,7 @@ func (t *TagClaimed) Note() ClaimNote {
 		Replaces:   v.Has("replaces"),
 		Started:    v.Has("started"),
 		ReplacedBy: v.Get("replaced_by"),
+		OutdatedBy: v.Get("outdated_by"),
 		Promotion:  Tag(number("promotion")),
 		PromotedAt: Instant(number("promoted_at")),
 		LastWrite:  Instant(number("last_write")),
@@ -73,6 +76,9 @@ func (t *TagClaimed) SetNote(n ClaimNote) {
 	}
 	if n.ReplacedBy != "" {
 		v.Set("replaced_by", n.ReplacedBy)
+	}
+	if n.OutdatedBy != "" {
+		v.Set("outdated_by", n.OutdatedBy)
 	}
 
 	t.Incarnation = t.Process()

@@ -20,6 +20,8 @@ const (
 	LevelDigests Level = 1
 	// LevelQemuReports takes a gateway's report that the qemus of guests can use its TCP listener.
 	LevelQemuReports Level = 1
+	// LevelOutdated takes a gateway's report of a successor, and tells gateways whether it was promoted by force.
+	LevelOutdated Level = 1
 	// LevelCommands takes the commands that an answer quotes as values.
 	LevelCommands Level = 1
 	// LevelClaims takes the chain of the claim that a client has seen, in a request to attach.

@@ -61,6 +61,8 @@ type AssignmentsRestated struct {
 	Owned        bool        `json:"owned,omitempty"`
 	EverAcquired bool        `json:"ever_acquired,omitempty"`
 	Removed      bool        `json:"removed,omitempty"` // the owner's copy and the journal are deleted
+	// Replacing is the claim of the site's last promotion, if that has replaced another primary.
+	Replacing *Mark `json:"replacing,omitempty"`
 	// Copies has a rank for each node that has acquired the directory, and has not deleted its copy since.
 	Copies         map[string]uint64          `json:"copies,omitempty"`
 	Owner          OccupancyRecord            `json:"owner"`
@@ -108,6 +110,7 @@ type RequestRecord struct {
 	Remove     bool       `json:"remove,omitempty"`
 	Discard    bool       `json:"discard,omitempty"`
 	Promote    bool       `json:"promote,omitempty"`
+	Replace    bool       `json:"replace,omitempty"`
 	Resync     uint64     `json:"resync,omitempty"`
 	At         Instant    `json:"at"`
 }

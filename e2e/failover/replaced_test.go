@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/faultlink"
 	"tidemark/internal/harness/sitetest/tier"
+	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
@@ -82,7 +83,14 @@ func TestReplacedPrimaryLearnsOfItLater(t *testing.T) {
 	east.Start()
 	east.Kill()
 	east.Start()
-	east.Put("vms/busy/disk", 0, []byte("east"))
+	running := map[string]*nbdclient.Conn{"vms/busy": east.Dial("vms/busy/disk"), "vms/plain": east.Dial("vms/plain/disk")}
+	write := func(dir, text string) {
+		t.Helper()
+		if err := running[dir].WriteAt(t.Context(), []byte(text), 0, true); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write("vms/busy", "east")
 	direct := east.Dial("vms/idle/disk")
 	east.Must("snap", "create", "vms/idle/disk@s")
 	guest := harness.StartGateway(t, []string{east.URL(), wire.URL()}).Dial("vms/held/disk")
@@ -108,7 +116,7 @@ func TestReplacedPrimaryLearnsOfItLater(t *testing.T) {
 	for _, dir := range []string{"vms/busy", "vms/plain"} {
 		east.AwaitState(dir, "split_brain")
 		west.AwaitState(dir, "split_brain")
-		east.Put(dir+"/disk", 0, []byte("runs on"))
+		write(dir, "runs on")
 		expectWrittenAfter(east, dir, api.WrittenYes)
 	}
 	east.Terminate()

@@ -31,14 +31,14 @@ func (c *Client) promote(ctx context.Context, r api.Promote) (api.Directory, err
 		return d, err
 	}
 	primary, _ := c.Resolve(ctx, r.DirectoryName) // if this fails, policy's refusal is returned below
-	replaced := c.Replacement(ctx, primary)
+	by := c.ReplacedBy(ctx, primary)
 	switch {
-	case replaced == nil:
+	case by == "":
 		return d, err
 	case !r.Force, r.Replace:
 		return d, fault.New(fault.Busy,
 			"site %s has replaced this site as the primary of %s: `%s` brings it back with what was written there, and `mirror promote --force` goes on without that",
-			replaced.By, primary.Name, hints.Command("failback", primary.Name))
+			by, primary.Name, hints.Command("failback", primary.Name))
 	}
 	return primary, c.overrule(ctx, primary)
 }
@@ -47,6 +47,13 @@ func (c *Client) promote(ctx context.Context, r api.Promote) (api.Directory, err
 // directory is not a replaced primary, or if its owner does not answer.
 func (c *Client) Replacement(ctx context.Context, d api.Directory) *api.Replacement {
 	return c.primaryStatus(ctx, d).Replaced
+}
+
+// ReplacedBy returns the site that has replaced a primary here, whether that has given way or is outdated. It returns ""
+// if there is none, or if the owner does not answer.
+func (c *Client) ReplacedBy(ctx context.Context, d api.Directory) string {
+	status := c.primaryStatus(ctx, d)
+	return status.ReplacedBy()
 }
 
 // primaryStatus returns the status of a directory that is primary at this site. It returns the zero status if the
@@ -61,15 +68,15 @@ func (c *Client) primaryStatus(ctx context.Context, d api.Directory) api.Status 
 	return status
 }
 
-// ReplacedAmong reports, by ID, which of the directories are replaced primaries. All requests share one timeout,
-// because a node may hang. A directory whose owner does not answer counts as not replaced.
+// ReplacedAmong reports, by ID, which of the directories are replaced or outdated primaries. All requests share one
+// timeout, because a node may hang. A directory whose owner does not answer counts as not replaced.
 func (c *Client) ReplacedAmong(ctx context.Context, all []api.Directory) map[events.DirectoryID]bool {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
 	defer cancel()
 	replaced := map[events.DirectoryID]bool{}
 	primaries := slices.DeleteFunc(slices.Clone(all), func(d api.Directory) bool { return d.Role != events.Master })
 	for _, a := range CallHosts(ctx, c, primaries, api.DirectoryStatus) {
-		replaced[a.Directory.ID] = a.Reply.Replaced != nil
+		replaced[a.Directory.ID] = a.Reply.ReplacedBy() != ""
 	}
 	return replaced
 }
@@ -81,7 +88,7 @@ func (c *Client) overrule(ctx context.Context, d api.Directory) error {
 	}
 	for {
 		status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
-		if err == nil && status.Replaced == nil && status.Stream != "" {
+		if err == nil && status.ReplacedBy() == "" && status.Stream != "" {
 			return nil
 		}
 		if !wait.Sleep(ctx, rolePollInterval) {

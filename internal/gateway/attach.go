@@ -84,6 +84,7 @@ func (l *link) runConn(ctx context.Context) error {
 	if err := l.resume(conn, reply); err != nil {
 		return err
 	}
+	l.noteSite()
 	l.route.chosen = true
 	attached := &l.paths[l.route.site].attached
 	attached.Store(uint32(reply.State.Seen.Tag()))

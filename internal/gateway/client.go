@@ -252,6 +252,7 @@ func (c *Client) startLink(s linkState, prepare func(*link)) *link {
 		l.pump()
 	})
 	prepare(l)
+	l.restoreUsers()
 	l.restoreMappings()
 	l.restoreReservations()
 

@@ -44,6 +44,7 @@
 //   - Requests are sent in the order of their numbers. A request that the journal has is not resent.
 //   - A promotion is on disk before anything is acknowledged under it, and the primary that it replaced is never served
 //     again, unless all sites follow that one. The writes that it lacks are then losses.
+//   - No new session begins at a primary that the client or its owner knows to be replaced (outdated.go).
 //   - An image that has lost an acknowledged write stays in error until it is reopened. At a gateway, package loss
 //     decides when that is possible, and binds each guest to what it has opened (content.go).
 //   - A gateway reserves the right to write for a guest whose connection has broken, even across its own restart.

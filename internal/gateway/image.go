@@ -143,6 +143,7 @@ type Image struct {
 	// These are guarded by the link's lock.
 	writer bool // the session has requested the right to write
 	wrote  bool
+	listed bool // in the link's users
 	closed bool
 	broken bool // the guest's connection has ended without NBD_CMD_DISC
 }
@@ -516,6 +517,7 @@ func (i *Image) end(broken bool) (wrote bool) {
 
 // Close implements [nbd.Device]. If ctx ends first, the link continues to deliver the acknowledged writes.
 func (i *Image) Close(ctx context.Context) (err error) {
+	i.endUse(nbd.Disconnected(ctx))
 	if nbd.Disconnected(ctx) {
 		i.giveUpTether()
 	}
@@ -617,6 +619,9 @@ func (e exports) Open(ctx context.Context, export string) (nbd.Device, error) {
 		return nil, err
 	}
 	defer d.Close()
+	if err := d.Admit(ctx, name.Image, name.Snapshot); err != nil {
+		return nil, err
+	}
 	image, err := d.Open(ctx, name.Image, name.Snapshot, false)
 	if err != nil {
 		return nil, err
@@ -625,5 +630,6 @@ func (e exports) Open(ctx context.Context, export string) (nbd.Device, error) {
 		_ = image.Close(ctx) // it has not written
 		return nil, err
 	}
+	image.beginUse()
 	return image.guarded(ctx)
 }

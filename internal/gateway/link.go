@@ -93,8 +93,11 @@ type link struct {
 	// removed are the images with a loss that the directory no longer has.
 	removed  []events.ImageID
 	eviction eviction
-	setbacks uint64        // counts the failures of [isSetback]
-	thaw     chan struct{} // closing it ends the last freeze; nil after that
+	// successor is the last that the client has found in this history. Sessions that begin before nextLook seek none.
+	successor successor
+	nextLook  time.Time
+	setbacks  uint64        // counts the failures of [isSetback]
+	thaw      chan struct{} // closing it ends the last freeze; nil after that
 }
 
 // outage records since when and why a link has made no progress. It is zero while the link makes progress.

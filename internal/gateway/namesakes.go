@@ -3,6 +3,7 @@ package gateway
 // This file keeps apart directories and images that have the same name, or have had it.
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -10,6 +11,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/proto/deviceproto"
 	"tidemark/internal/proto/hints"
 )
@@ -21,6 +24,69 @@ func (l *link) identityOf(h *hold) deviceproto.Identity {
 // isKnownAs reports whether a user of the hold may mean its image by a name.
 func (h *hold) isKnownAs(name string) bool {
 	return h.Snapshot == 0 && (h.Name == name || slices.Contains(h.openedAs, name))
+}
+
+// origin is what the record of a history says about its sites.
+type origin struct {
+	// Site is the UUID of the site at which it was last served. Only the history that was served last has one.
+	Site      string    `json:"site,omitempty"`
+	Successor successor `json:"successor,omitzero"`
+}
+
+// noteSite is called after each attach. It records where the history is served, and recalls its successor.
+func (l *link) noteSite() {
+	l.mu.Lock()
+	defer l.unlock()
+	served, _ := l.readHistories(l.state.Directory) // recordOrigin logs the error
+	l.successor = cmp.Or(l.successor, served[l.state.History].Successor)
+	l.recordOrigin()
+}
+
+// recordOrigin durably stores the link's site and successor, if they have changed. A full disk must not stop guests, so
+// a failure is only logged.
+func (l *link) recordOrigin() {
+	all, err := l.readHistories(l.state.Directory)
+	now := origin{Site: l.ownerSite.Load().identity().UUID, Successor: l.successor}
+	if own, recorded := all[l.state.History]; recorded && own.origin != now { // a drill has no record
+		for id, h := range all {
+			h.Site = ""
+			all[id] = h
+		}
+		own.origin = now
+		all[l.state.History] = own
+		err = vfs.WriteWhole(l.fs, l.historiesFile(l.state.Directory), asJSON(all)(nil))
+	}
+	if err != nil {
+		l.logger.Warn("a restart would forget where a directory is served", "directory", l.state.Directory.String(), "error", err)
+	}
+}
+
+// last returns the history that was served last, and the UUID of its site. Both are empty in a record of release 0.6.0.
+func (all histories) last() (id, site string) {
+	for id, h := range all {
+		if h.Site != "" {
+			return id, h.Site
+		}
+	}
+	return "", ""
+}
+
+// rivalOf returns a site that may still have the directory which the client has served, if the primary c has another one of
+// that name. There is none if the name was given again at the site of the first, or if that site says that the first is gone.
+func (all histories) rivalOf(c candidate, answers []candidate) (_ candidate, found bool) {
+	id, site := all.last()
+	isKnown := len(all) == 0 || c.state.History == id || (id == "" && c.served)
+	isGone := func(other candidate) bool {
+		hasAnother := other.state.History != "" && other.state.History != id
+		return site != "" && other.site.UUID == site && (hasAnother || fault.CodeOf(other.err) == fault.NotFound)
+	}
+	if isKnown || slices.ContainsFunc(answers, isGone) {
+		return candidate{}, false
+	}
+	return lists.Find(answers, func(other candidate) bool {
+		isRefused := other.err != nil && id != "" && other.state.History == id // as after a restore
+		return other.isSilent() || isRefused
+	})
 }
 
 // warnOfNamesakes logs a warning, once for each link, if the sites' answers in all show unrelated directories of the
@@ -50,6 +116,9 @@ func (d *Directory) openWanted(ctx context.Context, name events.ImageName, req d
 		return nil, fault.New(fault.SplitBrain, "this gateway still uses another directory %s (history %s) than the one with image %s: "+
 			"end its users on this host, and let the gateway reach its site; if that is gone for good, see `%s`",
 			name.DirectoryName, history, req.Wanted.UUID, hints.Command("help", "gateway", "forget"))
+	}
+	if err := d.Admit(ctx, name.Image, name.Snapshot); err != nil {
+		return nil, err
 	}
 	image, err := d.Open(ctx, name.Image, name.Snapshot, req.ReadOnly)
 	if err != nil {

@@ -25,9 +25,15 @@ func (l *link) keepReporting(ctx context.Context, at route, owner events.Level, 
 			Client: l.hello.Client, Incarnation: l.hello.Incarnation, Refused: l.refusedSites(at), Losses: losses,
 			OneSite: len(l.sites) == 1, AdmitsQemu: admitsQemu,
 		}
+		if owner >= events.LevelOutdated {
+			l.mu.Lock()
+			current.Successor = l.knownSuccessor()
+			l.unlock()
+		}
 		upToDate := slices.Equal(current.Refused, reported.Refused) &&
 			slices.Equal(current.Losses, reported.Losses) &&
 			current.OneSite == reported.OneSite &&
+			current.Successor == reported.Successor &&
 			current.AdmitsQemu == reported.AdmitsQemu
 		if !upToDate {
 			if err := l.report(ctx, at, current); err != nil && wait.Sleep(ctx, diagnoseInterval) {

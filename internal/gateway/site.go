@@ -30,6 +30,14 @@ func (s *site) reconnectIfSilent() {
 	}
 }
 
+// identity returns the site's name and UUID, or its address in place of both while it has not told them.
+func (s *site) identity() api.Identity {
+	if s.conn.Load() != nil && s.pin.Site().UUID != "" {
+		return s.pin.Site()
+	}
+	return api.Identity{Name: redact.URL(s.URL), UUID: redact.URL(s.URL)}
+}
+
 // resolve returns the id of a directory, if it is primary at the site.
 func (s *site) resolve(ctx context.Context, nc *nats.Conn, name events.DirectoryName) (events.DirectoryID, error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
@@ -61,7 +69,7 @@ func (s *site) callOwner(
 		return err
 	}
 	if err = call(api.ToHost(nc, *id)); rpc.IsNoResponder(err) {
-		return fault.New(fault.NotReady, "no node has %s open", name)
+		return unopenedError{fault.New(fault.NotReady, "no node has %s open", name)}
 	}
 	return err
 }
@@ -107,6 +115,7 @@ const otherSitesTimeout = 3 * time.Second
 // candidate is a site's answer to a probe.
 type candidate struct {
 	url        string
+	site       api.Identity
 	err        error // why the site cannot be served
 	state      api.AttachState
 	promotions []events.Tag
@@ -116,6 +125,14 @@ type candidate struct {
 	lastCommon events.Position
 	// undisputed is set with err if the site lacks what the client has served, although all its peers follow it.
 	undisputed bool
+	// followed is set if all peers follow the site. replaceable is set if they do not, and it was not promoted by force.
+	followed, replaceable bool
+	outdatedBy            string // see [api.AttachReply]
+}
+
+// isSilent reports whether the site has not said what it has under the directory's name.
+func (c candidate) isSilent() bool {
+	return c.err != nil && !slices.Contains([]fault.Code{fault.NotFound, fault.NotPrimary, fault.SplitBrain}, fault.CodeOf(c.err))
 }
 
 // supersedes reports whether the candidate site's primary was promoted over another primary, whose state is other. That
@@ -220,6 +237,7 @@ func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.At
 		return make([]candidate, 1), nil
 	}
 
+	defer l.noteLook(time.Now())
 	all := l.probeAll(ctx, func(ctx context.Context, site int) candidate {
 		c := l.probe(ctx, site, name, served)
 		if hasLog {
@@ -235,7 +253,29 @@ func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.At
 		all[i].err = nil
 	}
 	l.warnOfNamesakes(name, all)
+	if hasLog {
+		l.stayWithGuests(all)
+	} else {
+		all = l.withoutDoubtful(all, name, served)
+	}
 	return all, elect(all, name)
+}
+
+// withoutDoubtful returns the sites' answers with an error for each primary that a new link must not use before another
+// site has answered.
+func (l *link) withoutDoubtful(all []candidate, name events.DirectoryName, served histories) []candidate {
+	return lists.Map(all, func(c candidate) candidate {
+		if c.err != nil {
+			return c
+		}
+		c.err = checkUnopened(c, all, name)
+		// A volume names its image, and so its directory.
+		if rival, found := served.rivalOf(c, all); found && l.wanted.UUID == "" {
+			c.err = fault.New(fault.NotReady, "%s at %s is another directory than this client has served, which %s may still have; "+
+				"to serve it anyway, run `%s`", name, c.url, rival.url, l.forgetCommand(name))
+		}
+		return c
+	})
 }
 
 // probeAll calls probe for all sites at once, and returns the result for each site. If one site is primary, the sites
@@ -285,6 +325,10 @@ func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, s
 	// First ask which history the site has.
 	reply, err := query(api.AttachState{})
 	c := candidate{url: redact.URL(l.sites[site].URL), err: err, state: reply.State, promotions: reply.Promotions}
+	c.site = l.sites[site].identity()
+	c.followed = reply.Undisputed
+	c.replaceable = reply.Level >= events.LevelOutdated && !reply.Undisputed && !reply.Forced
+	c.outdatedBy = reply.OutdatedBy
 	last, ok := served[c.state.History]
 	if err != nil || !ok {
 		return c
@@ -292,7 +336,6 @@ func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, s
 
 	// The client has served that history, so ask whether the site has the state in which the client left it.
 	c.served = true
-	undisputed := reply.Undisputed
 	reply, err = query(last.AttachState)
 	if reply.Common < last.Seen {
 		c.lastCommon = reply.Common
@@ -304,7 +347,7 @@ func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, s
 		c.err = fault.New(fault.SplitBrain, "%s at %s is older than what this client has served (position %v), "+
 			"as after a fail-over or a restored backup; to serve it anyway, run `%s`",
 			name, c.url, last.Seen, l.forgetCommand(name))
-		if undisputed { // all peers follow this primary, so the caller may accept it despite the error
+		if c.followed { // all peers follow this primary, so the caller may accept it despite the error
 			c.lastCommon, err = findLastCommon(last, query)
 			c.undisputed = err == nil
 		}

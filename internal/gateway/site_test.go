@@ -69,3 +69,38 @@ func TestLonePrimary(t *testing.T) {
 		}
 	}
 }
+
+func TestLinkWaitsForASiteThatMayKnowBetter(t *testing.T) {
+	at := func(site, history string, err error) candidate {
+		return candidate{site: api.Identity{UUID: site}, state: api.AttachState{History: history}, err: err, replaceable: err == nil}
+	}
+	silent, gone, replica := errClosed, fault.New(fault.NotFound, "no copy"), fault.New(fault.NotPrimary, "a replica")
+	older, unopened := fault.New(fault.SplitBrain, "restored"), unopenedError{fault.New(fault.NotReady, "starting")}
+	first, namesake, north := at("east", "first", nil), at("west", "other", nil), at("north", "", silent)
+	forced := first
+	forced.replaceable = false
+	atEast := histories{"first": {Site: "east"}}
+	for name, c := range map[string]struct {
+		served histories
+		all    []candidate // the first is the primary in question
+		waits  bool
+	}{
+		"a new name":                         {nil, []candidate{namesake, north}, false},
+		"the same directory":                 {atEast, []candidate{first, north}, false},
+		"the same, after a fail-over":        {atEast, []candidate{at("west", "first", nil), at("east", "", silent)}, false},
+		"a namesake":                         {atEast, []candidate{namesake, at("east", "", silent)}, true},
+		"a namesake, in an old record":       {histories{"first": {}}, []candidate{namesake, north}, true},
+		"a namesake that was served earlier": {histories{"first": {Site: "east"}, "other": {}}, []candidate{namesake, at("east", "", silent)}, true},
+		"the first may have moved":           {atEast, []candidate{namesake, at("east", "", replica), north}, true},
+		"the first is restored":              {atEast, []candidate{namesake, at("east", "first", older)}, true},
+		"the first is removed":               {atEast, []candidate{namesake, at("east", "", gone), north}, false},
+		"it was made again at its site":      {atEast, []candidate{at("east", "other", nil), north}, false},
+		"a second primary starts":            {atEast, []candidate{first, at("west", "", unopened)}, true},
+		"the former primary starts":          {atEast, []candidate{forced, at("west", "", unopened)}, false},
+	} {
+		l := &link{clientEnv: &clientEnv{}}
+		if err := l.withoutDoubtful(c.all, events.DirectoryName{Pool: "vms", Path: "/db"}, c.served)[0].err; (err != nil) != c.waits {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}

@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/prose"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/nbd/reconnect"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/hints"
@@ -31,6 +32,9 @@ type linkState struct {
 	Writing []clientproto.Description `json:"writing,omitempty"`
 	Written positions                 `json:"written,omitempty"`
 	Mapped  []*mapping                `json:"mapped,omitempty"`
+	// Users are a gateway's NBD clients, during the boot of its machine that Boot identifies.
+	Users reconnect.Users `json:"users,omitempty"`
+	Boot  string          `json:"boot,omitempty"`
 	// Drill is that of [api.AttachReply].
 	Drill bool `json:"drill,omitempty"`
 }
@@ -141,6 +145,7 @@ func (s *linkState) addImage(d clientproto.Description) {
 type histories map[string]history
 
 type history struct {
+	origin
 	api.AttachState
 	// Written has the positions written by links that have ended. No log can replay those writes.
 	Written positions `json:"written,omitempty"`
@@ -206,7 +211,7 @@ func (env *clientEnv) storeHistory(name events.DirectoryName, s api.AttachState,
 
 	all[s.History] = history{
 		History: s.History, Promotion: s.Promotion, Reign: s.Reign, Seen: s.Seen, Claim: s.Claim,
-		Written: written,
+		Written: written, origin: before.origin,
 	}
 	file := env.historiesFile(name)
 	if before.History == "" { // the folder may not exist yet

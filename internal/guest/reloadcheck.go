@@ -142,7 +142,7 @@ func (g *hostedGuest) checkAtSite(ctx context.Context, live domain) (directory, 
 	if err != nil {
 		return dir, err
 	}
-	if _, err := dir.checkPrimary(ctx); err != nil {
+	if err := dir.checkAdmitsGuests(ctx); err != nil {
 		return dir, err
 	}
 	r, err := dir.read(ctx)

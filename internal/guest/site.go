@@ -101,10 +101,26 @@ func (d directory) checkPrimary(ctx context.Context) (replaceable bool, _ error)
 	}
 	status, err := api.DirectoryStatus.Call(ctx, d, api.Nothing{})
 	if status.Replaced != nil {
-		return false, fault.New(fault.NotPrimary, "site %s has replaced this site as the primary of %s: use that site, or see `%s`",
-			status.Replaced.By, d.name, hints.Command("failback", d.Name, "--dry-run"))
+		return false, d.errReplaced(status.Replaced.By)
 	}
 	return status.Replaceable && !status.Unchallenged, err
+}
+
+// checkAdmitsGuests is [directory.checkPrimary] for a guest that is about to start, which an outdated primary refuses too.
+func (d directory) checkAdmitsGuests(ctx context.Context) error {
+	if _, err := d.checkPrimary(ctx); err != nil {
+		return err
+	}
+	status, err := api.DirectoryStatus.Call(ctx, d, api.Nothing{})
+	if status.OutdatedBy != "" {
+		return d.errReplaced(status.OutdatedBy)
+	}
+	return err
+}
+
+func (d directory) errReplaced(by string) error {
+	return fault.New(fault.NotPrimary, "site %s has replaced this site as the primary of %s: use that site, or see `%s`",
+		by, d.name, hints.Command("failback", d.Name, "--dry-run"))
 }
 
 func (d directory) isDrill() bool { return d.ClonedFrom.DrillPlan() != "" }

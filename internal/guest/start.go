@@ -118,7 +118,7 @@ func Start(ctx context.Context, site Site, host Host, name events.DirectoryName,
 		err = s.dryRun(ctx)
 		return s.result, err
 	}
-	if _, err := dir.checkPrimary(ctx); err != nil {
+	if err := dir.checkAdmitsGuests(ctx); err != nil {
 		return s.result, err
 	}
 	// The lock is held until qemu has the disks open. A later start then sees the open disks, and so knows that the guest

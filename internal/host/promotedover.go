@@ -2,6 +2,7 @@ package host
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"tidemark/events"
@@ -43,6 +44,14 @@ func (b SplitBrain) promotedOver(ctx context.Context, at RemoteCopy, changed boo
 	last, exact := LastWrite(ctx, b.Store, b.Journal)
 	if exact {
 		over.LastWrite = last
+	}
+
+	wroteKnowingly := slices.ContainsFunc(b.Relation.Ours.Tags, func(t events.TagClaimed) bool {
+		return t.Note().OutdatedBy != "" && t.Note().Promotion == promotion.Tag && t.Mark.Position < b.Store.LastWritten()
+	})
+	if wroteKnowingly { // the journal has the news of the promotion before the write, so no clock is needed
+		over.WrittenAfter = api.WrittenYes
+		return over
 	}
 
 	// The write and the promotion were stamped by different sites' clocks, so read the other site's clock to allow for

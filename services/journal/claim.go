@@ -129,12 +129,10 @@ func (od *openDirectory) claimTag(ctx context.Context, reason events.TagReason) 
 	recorded, _ := od.Store.Markers().RecordedSafe()
 	last := max(od.Applier.Marks().Logged.Position.Tag(), recorded.Position.Tag(), od.res.above)
 	if reason == events.TagForced {
-		last = max(last, overruledRank(od.Store.Tag()))
-	}
-	// A forced promotion skips tags, because the lost primary may have claimed some that never arrived here. It skips
-	// none in the upper half of the numbers, which is reserved for ordinary claims.
-	if reason == events.TagForced && last < math.MaxUint32/2 {
-		last += attach.ForcedLead
+		if claim := od.Store.Tag(); claim != nil {
+			last = max(last, overruledRank(claim.Note()))
+		}
+		last = withForcedLead(last)
 	}
 	tag, err := last.Next(self.Number)
 	if err != nil {
@@ -152,6 +150,16 @@ func (od *openDirectory) claimTag(ctx context.Context, reason events.TagReason) 
 	od.front.Begin()
 	_, err = od.logClaim(ctx, tag, reason, func(mark events.Mark) { od.writer = od.newWriter(mark) })
 	return err
+}
+
+// withForcedLead returns the tag above which a forced promotion claims its own. It skips tags, because the lost primary
+// may have claimed some that never arrived here. It skips none in the upper half of the numbers, which is reserved for
+// ordinary claims.
+func withForcedLead(last events.Tag) events.Tag {
+	if last < math.MaxUint32/2 {
+		return last + attach.ForcedLead
+	}
+	return last
 }
 
 // lostSafeEntries reports whether the journal ends before the position that the store recorded as safe. The missing

@@ -67,7 +67,8 @@
 // An opening after the start of the site waits for the peers' histories (startquery.go). If one has a promotion that
 // replaces this primary, then or later, and [writer.Latch] shows that no guest has written, the parts that change the
 // directory end. The opening records that in a claim, and goes on serving reads (replaced.go). Its state stays ready, and
-// its status is replaced. After a long absence, gateways learn which peers have not answered yet (presence.go).
+// its status is replaced. If a guest has written, the primary only admits no new ones (outdated.go).
+// After a long absence, gateways learn which peers have not answered yet (presence.go).
 //
 // # States of a directory
 //

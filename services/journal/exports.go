@@ -50,7 +50,7 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 	if err != nil {
 		return nil, err
 	}
-	b, err := newBinding(ctx, od, name)
+	b, err := newBinding(ctx, od, name, od.admits)
 	switch {
 	case err != nil:
 		return nil, err
@@ -62,9 +62,11 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 }
 
 // newBinding opens an image or a snapshot for an NBD client, and returns the device together with the opening and the
-// image that it is bound to. An image is opened read-only if this primary has been replaced, or if the image is
-// read-only, quarantined or blocked by a job.
-func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (_ *binding, err error) {
+// image that it is bound to. An image is opened read-only if this primary has been replaced, if admits
+// returns false, or if the image is read-only, quarantined or blocked by a job.
+func newBinding(
+	ctx context.Context, od *openDirectory, name events.ImageName, admits func(context.Context, events.ImageID) bool,
+) (_ *binding, err error) {
 	// The snapshot's creation may have been acknowledged, but not yet applied to the store. Wait, so that it is found.
 	if name.Snapshot != "" {
 		if err := od.operations.AwaitSettled(ctx); err != nil {
@@ -83,7 +85,7 @@ func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (
 	}
 
 	replaced := od.res.replacement.latch.Err() != nil
-	readOnly := replaced || image.ReadOnly() || image.Quarantine() != nil || od.jobs.Blocks(image.ID())
+	readOnly := replaced || !admits(ctx, image.ID()) || image.ReadOnly() || image.Quarantine() != nil || od.jobs.Blocks(image.ID())
 	session, err := od.openSession(ctx, image, name.String(), readOnly)
 	if err != nil {
 		return nil, err
@@ -104,6 +106,9 @@ func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (
 			passedOn := func() bool { return session.WriteRight().HandedOver() && unclosed.HasSuccessor(image.ID()) }
 			return func(closed bool) { end(closed || passedOn()) }
 		}
+	}
+	if nbd.Client(ctx) != "" && !readOnly {
+		session.OnEnd = od.res.replacement.beginSession(image.ID(), nbd.Process(ctx))
 	}
 	if !replaced {
 		od.clientServer.OpenedDirect(ctx, image)

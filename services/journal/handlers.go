@@ -43,7 +43,7 @@ func (od *openDirectory) handlers() []rpc.Handler {
 	handlers = append(handlers, od.clientHandlers()...)
 	handlers = append(handlers, od.Features.Handlers()...)
 	handlers = append(handlers, source.RefuseVerify(od.Dir.ID, od.Dir.Name), api.SessionList.Handle(c.ID, od.listSessions))
-	handlers = append(handlers, api.MirrorOverrule.Handle(c.ID, od.res.replacement.overrule))
+	handlers = append(handlers, api.MirrorOverrule.Handle(c.ID, od.overrule))
 	return append(handlers, od.journalHandlers()...)
 }
 

@@ -21,7 +21,6 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
-	"tidemark/internal/store/lineage"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/frontlog"
 	"tidemark/internal/stream/frontlog/ring"
@@ -333,8 +332,7 @@ func (d *directory) serve(ctx context.Context, od *openDirectory, reason events.
 		// Wait for the peers to say whether one of them has replaced this primary. This comes after serveFollowers,
 		// because a peer that is starting too may itself be waiting for this site's history.
 		if mustAsk {
-			onHistory := func(peer events.PeerAdded, theirs lineage.History) { od.yieldIfReplaced(inner, peer, theirs) }
-			d.startQuery.await(inner, d.dir.Name, onHistory)
+			d.startQuery.await(inner, od)
 		}
 		return d.serveRequests(inner, od)
 	})
@@ -465,6 +463,7 @@ func (od *openDirectory) assemble(ctx context.Context) {
 		OpenSnapshot:      od.openSnapshot,
 		Undisputed:        od.isUndisputed,
 		Awaited:           od.res.awaitedPeers,
+		OutdatedBy:        func() string { return od.res.replacement.outdatedNote().OutdatedBy },
 		Boot:              deps.Boot,
 		NATS:              deps.NATS,
 		Durable:           od.res.replicated() && deps.Durability != bus.Relaxed,

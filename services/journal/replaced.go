@@ -10,11 +10,13 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/prose"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/host"
+	"tidemark/internal/nbd/reconnect"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/proto/rpc"
@@ -53,14 +55,11 @@ func startOf(tags []events.TagClaimed) (_ events.Position, found bool) {
 
 func isPromotion(r events.TagReason) bool { return r == events.TagPromoted || r == events.TagForced }
 
-// overruledRank returns the rank of the promotion that has replaced this primary, or zero if none has. last is the
-// directory's last claim. A forced promotion here must outrank that one, or gateways would prefer the overruled site.
-func overruledRank(last *events.TagClaimed) events.Tag {
-	if last == nil {
-		return 0
-	}
+// overruledRank returns the rank of the promotion that has replaced this primary, or zero if the note names
+// none. A forced promotion here must outrank that one, or gateways would prefer the overruled site.
+func overruledRank(note events.ClaimNote) events.Tag {
 	// A peer has stated this tag, and must not be able to use up the upper half of the numbers with it.
-	promotion := last.Note().Promotion
+	promotion := note.Promotion
 	if promotion < attach.ForcedLead || promotion >= math.MaxUint32/2 {
 		return 0
 	}
@@ -70,10 +69,18 @@ func overruledRank(last *events.TagClaimed) events.Tag {
 // replacement tracks whether another site has replaced a primary, and whether it still can. It outlasts the openings.
 type replacement struct {
 	latch writer.Latch
+	// deciding is held from a look at the history here until its consequence, so that no promotion comes in between.
+	deciding sync.Mutex
 
 	mu sync.Mutex
 	// replaced is the note of a replaced primary's claims. It is set exactly while the latch is closed.
 	replaced events.ClaimNote
+	// outdated is the note of an outdated primary's claims; see outdated.go.
+	outdated events.ClaimNote
+	// givenUp is the last promotion that its site has given up. A third site's replica may still have it.
+	givenUp events.Tag
+	// users are the writable sessions of this node's NBD server.
+	users reconnect.Users
 	// forced is the note for the claim of a forced promotion.
 	forced events.ClaimNote
 	// stopWriting ends the part of the opening that changes the directory, and reopen ends the whole opening.
@@ -106,6 +113,7 @@ func (r *replacement) replace(name events.DirectoryName, note events.ClaimNote) 
 		return
 	}
 	r.replaced = note
+	r.outdated = events.ClaimNote{}
 	if r.stopWriting != nil {
 		r.stopWriting()
 	}
@@ -152,6 +160,12 @@ func (od *openDirectory) loadReplacement(reason events.TagReason) (mustAsk bool)
 
 	r.update(func() {
 		r.replaced = events.ClaimNote{}
+		switch {
+		case isPromotion(reason):
+			r.outdated = events.ClaimNote{}
+		case last != nil && last.Note().OutdatedBy != "":
+			r.outdated = last.Note()
+		}
 		// A known replacement arms the latch too, because replace below can close only an armed latch.
 		r.latch.Reset(armed || known.ReplacedBy != "")
 	})
@@ -163,7 +177,7 @@ func (od *openDirectory) loadReplacement(reason events.TagReason) (mustAsk bool)
 
 // noteFor returns the note, the extra information in a claim, for the opening's next claim. The note of a forced
 // promotion says whether the promotion replaces the former primary. The note of a replaced primary names its successor.
-// Any other note says only whether the claim is the first one after a start of the site.
+// Any other note says whether the primary is outdated, and whether the claim is the first one after a start of the site.
 func (od *openDirectory) noteFor(reason events.TagReason) events.ClaimNote {
 	switch replaced, forced := od.res.replacement.notes(); {
 	case reason == events.TagForced:
@@ -171,33 +185,78 @@ func (od *openDirectory) noteFor(reason events.TagReason) events.ClaimNote {
 	case replaced.ReplacedBy != "":
 		return replaced
 	}
-	return events.ClaimNote{Started: od.atSiteStart && od.claim.Load() == nil}
+	note := od.res.replacement.outdatedNote()
+	note.Started = od.atSiteStart && od.claim.Load() == nil
+	return note
 }
 
-// yieldIfReplaced stops this primary from accepting writes if the peer's history, theirs, contains a promotion that
-// replaces this primary. It does nothing if a guest has already written here, or if the peer is not allowed to replace
-// this site's primaries.
-func (od *openDirectory) yieldIfReplaced(ctx context.Context, peer events.PeerAdded, theirs lineage.History) {
+// mayReplace reports whether a peer is allowed to replace this site's primaries.
+func (d *dirResources) mayReplace(peer events.PeerAdded) bool {
+	return slices.ContainsFunc(successors(d.followers.Peers, peer.Pool), func(p events.PeerAdded) bool { return p.Peer == peer.Peer })
+}
+
+// noteHistory acts on a promotion in a peer's history, theirs, that replaces this primary. found says whether there is one.
+func (od *openDirectory) noteHistory(ctx context.Context, peer events.PeerAdded, theirs lineage.History) (found bool) {
 	d := od.res
-	r := &od.res.replacement
-	trusted := slices.ContainsFunc(successors(d.followers.Peers, peer.Pool), func(p events.PeerAdded) bool { return p.Peer == peer.Peer })
-	if !trusted || !r.latch.Unwritten() || r.latch.Err() != nil {
-		return
-	}
+	r := &d.replacement
+	r.deciding.Lock()
+	defer r.deciding.Unlock()
 	relation := lineage.Compare(host.HistoryOf(od.Store), theirs)
 	promotion := relation.Replacement(d.deps.Node.Site.UUID)
-	if promotion == nil {
-		return
+	if promotion == nil || !d.mayReplace(peer) {
+		return false
+	}
+	var givenUp bool
+	r.update(func() { givenUp = promotion.Tag == r.givenUp })
+	if givenUp && !host.Owns(theirs, peer.Peer) {
+		return true
 	}
 
 	// The promoted site need not be this peer, which may just be a replica of it.
 	promoted, _ := d.followers.Peers.Find(peer.Pool, promotion.Site)
 	note := events.ClaimNote{ReplacedBy: cmp.Or(promoted.Site, peer.Site), Promotion: promotion.Tag, PromotedAt: promotion.Mark.Time}
-	// The note keeps the time of the last write here, because the journal may be trimmed before a fail-back asks for it.
-	if at, exact := host.LastWrite(ctx, od.Store, od.Journal); exact {
-		note.LastWrite = at
+	od.yield(ctx, note)
+	if r.latch.Err() == nil && relation.Exact && od.assembled.Load() {
+		od.yieldIfUnused(ctx, note, relation.Common.Position)
 	}
-	r.replace(d.dir.Name, note)
+	return true
+}
+
+// noteRemoval acts on a peer's records of removed directories. A successor that has removed this one has no history to
+// show, so its record names the promotion. there identifies the history that the peer has under the name now, if any. found
+// says whether the promotion replaces this primary.
+func (od *openDirectory) noteRemoval(ctx context.Context, peer events.PeerAdded, there string, removals []api.SharedDirectory) (found bool) {
+	r := &od.res.replacement
+	r.deciding.Lock()
+	defer r.deciding.Unlock()
+	id := od.Store.Identity().History
+	removed, found := lists.Find(removals, func(d api.SharedDirectory) bool {
+		return d.History == id && d.Replacing != nil && host.HistoryOf(od.Store).IsReplacedBy(d.Replacing.Position.Tag())
+	})
+	if !found || !od.res.mayReplace(peer) {
+		return false
+	}
+	note := events.ClaimNote{ReplacedBy: peer.Site, Promotion: removed.Replacing.Position.Tag(), PromotedAt: removed.Replacing.Time}
+	if there != "" && there != id { // no fail-back ends a namesake, so the operator must see two primaries to choose from
+		od.becomeOutdated(note)
+	} else {
+		od.yield(ctx, note)
+	}
+	return true
+}
+
+// yield makes this primary a replaced one, with the successor in note. If a guest has written here, it becomes outdated
+// instead. The caller holds deciding.
+func (od *openDirectory) yield(ctx context.Context, note events.ClaimNote) {
+	r := &od.res.replacement
+	if r.latch.Unwritten() && r.latch.Err() == nil {
+		// The note keeps the time of the last write here, because the journal may be trimmed before a fail-back asks for it.
+		if at, exact := host.LastWrite(ctx, od.Store, od.Journal); exact {
+			note.LastWrite = at
+		}
+		r.replace(od.Dir.Name, note)
+	}
+	od.becomeOutdated(note)
 }
 
 // serveReplaced serves a primary that another site has replaced, until ctx ends. It answers reads and queries, and
@@ -259,9 +318,13 @@ func (od *openDirectory) replacedHandlers() []rpc.Handler {
 	return handlers
 }
 
-// overrule answers [api.MirrorOverrule]: it makes a replaced primary the primary again. It ends the opening, and
-// [directory.openAndServe] continues with a forced promotion.
-func (r *replacement) overrule(context.Context, api.Nothing) (api.Nothing, error) {
+// overrule answers [api.MirrorOverrule]: it makes a replaced or outdated primary the primary again. It ends the opening
+// of a replaced one, and [directory.openAndServe] continues with a forced promotion.
+func (od *openDirectory) overrule(ctx context.Context, _ api.Nothing) (api.Nothing, error) {
+	r := &od.res.replacement
+	if r.latch.Err() == nil && od.outdatedBy() != "" {
+		return api.Nothing{}, od.overruleOutdated(ctx)
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.replaced.ReplacedBy == "" {
@@ -295,8 +358,8 @@ func (d *directory) openAndServe(ctx context.Context, reason events.TagReason) e
 // replacementWith checks whether the difference b between the history here and a peer's history is explained by one
 // site having replaced the other as primary. It returns that replacement, or nil if the difference is a split brain. A
 // peer that this site has replaced counts even before it has learned of that, provided that it can still give way. No
-// split brain is therefore reported in the meantime.
-func (d *directory) replacementWith(ctx context.Context, at host.RemoteCopy, b host.SplitBrain) (*api.Replacement, error) {
+// split brain is therefore reported in the meantime. split describes b.
+func (d *directory) replacementWith(ctx context.Context, at host.RemoteCopy, b host.SplitBrain, split *api.Split) (*api.Replacement, error) {
 	if d.replacement.latch.Err() != nil {
 		return d.ownReplacement(), nil //nolint:nilerr // the error is the refusal that writers get
 	}
@@ -310,7 +373,9 @@ func (d *directory) replacementWith(ctx context.Context, at host.RemoteCopy, b h
 	}
 	if last.Note().ReplacedBy == "" {
 		status, err := api.DirectoryStatus.Call(ctx, api.ToHost(at.Conn, at.Directory), api.Nothing{})
-		if err != nil || !status.Replaceable || at.Peer.Direction != events.ReceiveAndSend {
+		hasNoOwnWrites := split.CommonExact && split.Theirs.Writes.Until == 0
+		canGiveWay := status.Replaceable || (status.Unused && hasNoOwnWrites)
+		if err != nil || !canGiveWay || at.Peer.Direction != events.ReceiveAndSend {
 			return nil, err
 		}
 	}
@@ -321,10 +386,11 @@ func (d *directory) replacementWith(ctx context.Context, at host.RemoteCopy, b h
 }
 
 // ownReplacement describes by which site, and with which promotion, this primary was replaced. It uses only what this
-// site has recorded. The field By is empty if the primary was not replaced.
-func (d *directory) ownReplacement() *api.Replacement {
+// site has recorded. The field By is empty if the primary is neither replaced nor outdated.
+func (d *dirResources) ownReplacement() *api.Replacement {
 	note, _ := d.replacement.notes()
-	return &api.Replacement{Site: d.deps.Node.Site.Name, By: note.ReplacedBy, Tag: note.Promotion, At: note.PromotedAt}
+	note = cmp.Or(note, d.replacement.outdatedNote())
+	return &api.Replacement{Site: d.deps.Node.Site.Name, By: cmp.Or(note.ReplacedBy, note.OutdatedBy), Tag: note.Promotion, At: note.PromotedAt}
 }
 
 // describeReplacement adds to the status of a serving directory whether another site has replaced this primary, or this
@@ -361,6 +427,9 @@ func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
 	case refusal == nil:
 		s.Replaces, s.ForcedOver = d.unansweredPromotion(od.Store.Tags())
 	}
+	if refusal == nil {
+		od.describeOutdated(s)
+	}
 	s.Unchallenged = s.Replaceable && refusal == nil && od.isUnchallenged()
 }
 
@@ -378,7 +447,7 @@ func (od *openDirectory) isUnchallenged() bool {
 			return false
 		}
 	}
-	return d.successor() == nil && d.peerCopies.split() == nil
+	return d.ownReplacement().By == "" && d.successor() == nil && d.peerCopies.split() == nil
 }
 
 // isFollowedBy reports whether the peer that had replaced this primary follows it again, for [api.Replacement].Followed.

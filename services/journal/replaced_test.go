@@ -34,7 +34,7 @@ func TestAPeerCannotUseUpTheTagsOfAnOverrule(t *testing.T) {
 	for promotion, want := range map[events.Tag]events.Tag{attach.ForcedLead + 0x2002: 0x2002, math.MaxUint32 - 1: 0} {
 		var last events.TagClaimed
 		last.SetNote(events.ClaimNote{ReplacedBy: "west", Promotion: promotion})
-		if got := overruledRank(&last); got != want {
+		if got := overruledRank(last.Note()); got != want {
 			t.Errorf("after a promotion with tag %d: rank %d, want %d", promotion, got, want)
 		}
 	}

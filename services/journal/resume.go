@@ -182,7 +182,9 @@ func (b *binding) reopen(ctx context.Context, od *openDirectory, name events.Ima
 	}
 
 	name.Image = image.Name()
-	next, err := newBinding(ctx, od, name)
+	// The session is no new one, so an outdated primary leaves it as it was.
+	admits := func(context.Context, events.ImageID) bool { return !b.Info().ReadOnly || od.outdatedBy() == "" }
+	next, err := newBinding(ctx, od, name, admits)
 	switch {
 	case err != nil:
 		return nil, err

@@ -56,6 +56,8 @@ func (w *splitBrainWatch) run(ctx context.Context) error {
 type survey struct {
 	peer        events.PeerAdded
 	directories []*directory
+	// followed are directories that the peer follows again after a break. It is asked only whether it has removed them.
+	followed []*directory
 }
 
 // poll queries the peer sites once about their copies of this node's directories, to find split brains. If a peer does
@@ -109,31 +111,37 @@ func (w *splitBrainWatch) surveys(ctx context.Context) []survey {
 			})
 		}
 		for _, peer := range peers {
-			if toQuery := w.updateCurrent(ctx, directories, peer); len(toQuery) > 0 {
-				all = append(all, survey{peer: peer, directories: toQuery})
+			if s := w.updateCurrent(ctx, directories, peer); len(s.directories)+len(s.followed) > 0 {
+				all = append(all, s)
 			}
 		}
 	}
 	return all
 }
 
-// updateCurrent returns the directories about which the peer must be queried. It leaves out each directory whose copy
+// updateCurrent returns what the peer must be asked about the directories. It compares no directory whose copy
 // at the peer follows this primary and is up to date, which is the common case. Such a copy is not primary, has the
 // same history, and has no full disk. updateCurrent records these facts in the directory's peerCopies without a query.
-func (w *splitBrainWatch) updateCurrent(ctx context.Context, directories []*directory, peer events.PeerAdded) []*directory {
-	var toQuery []*directory
+func (w *splitBrainWatch) updateCurrent(ctx context.Context, directories []*directory, peer events.PeerAdded) survey {
+	s := survey{peer: peer}
 	for _, d := range directories {
-		if od, err := d.current(); err != nil || !od.siteIsCurrent(peer.Peer) {
-			toQuery = append(toQuery, d)
+		od, err := d.current()
+		if err != nil || !od.siteIsCurrent(peer.Peer) || od.isOrWasOutdated() {
+			s.directories = append(s.directories, d)
+			d.peerCopies.doubtRemoval(peer.Peer)
 			delete(w.settled, d)
 			continue
+		}
+		if d.mayReplace(peer) && !d.peerCopies.removalAt(peer.Peer).current {
+			s.followed = append(s.followed, d)
+			delete(w.settled, d)
 		}
 		d.peerCopies.setHasCopy(peer, true)
 		d.peerCopies.setFullDisk(peer.Peer, "")
 		d.peerCopies.setSilent(peer.Peer, false)
 		d.peerCopies.setSplit(ctx, peer, nil)
 	}
-	return toQuery
+	return s
 }
 
 // connect returns a connection to a peer, or nil if there is none yet.
@@ -231,7 +239,15 @@ func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s surv
 			return nil
 		})
 	}
-	return group.Wait()
+	err = group.Wait()
+	recording, cancelRecording := context.WithTimeout(ctx, w.deps.Timeouts.PeerRequest)
+	defer cancelRecording()
+	for _, d := range slices.Concat(s.directories, s.followed) {
+		if od, err := d.current(); err == nil {
+			od.recordOutdated(recording)
+		}
+	}
+	return err
 }
 
 // hindranceOfListing returns the hindrance to assume for a peer's replicas when the peer's NATS server answers, but the
@@ -265,12 +281,16 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 	}
 	d.peerCopies.hindrances.recordAnswer(at.Peer.Peer, nil)
 	d.peerCopies.setFullDisk(at.Peer.Peer, fullDisk)
-	od.yieldIfReplaced(ctx, at.Peer, theirs)
+	hasPromotion := od.noteHistory(ctx, at.Peer, theirs)
 
 	// The peer's list is older than its history, so the peer may have been promoted in between.
 	if !primary && host.Owns(theirs, at.Peer.Peer) {
 		status, _ := api.DirectoryStatus.Call(ctx, api.ToHost(at.Conn, at.Directory), api.Nothing{}) // without an answer, the list counts
 		primary = status.Role == events.Master
+	}
+
+	if !primary && theirs.ID == od.Store.Identity().History {
+		od.resumeIfGivenUp(ctx, at, hasPromotion)
 	}
 
 	// The guest may run at both primaries, and each hypervisor reports to its own site only. So pass on what the peer
@@ -298,12 +318,12 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 	}
 
 	// The histories differ. That is a split brain, unless one site has replaced the other.
-	replaced, err := d.replacementWith(ctx, at, divergence)
+	divergence.Users = od.users()
+	split := divergence.Describe(ctx, at)
+	replaced, err := d.replacementWith(ctx, at, divergence, split)
 	if err != nil {
 		return err
 	}
-	divergence.Users = od.users()
-	split := divergence.Describe(ctx, at)
 	if n := len(theirs.Tags); n > 0 && divergence.TheirsPrimary {
 		split.Theirs.Replaced = theirs.Tags[n-1].Note().ReplacedBy != ""
 	}
@@ -366,8 +386,8 @@ type peerCopies struct {
 	noCopy map[string]time.Time
 	// namesakes has those among them that have an unrelated directory of this name.
 	namesakes map[string]namesake
-	// removals has what each site has recorded of the removal of a replaced primary's directory, or nil.
-	removals map[string]*events.DirectoryEnd
+	// removals has what each site has recorded of the removal of a replaced primary's directory.
+	removals map[string]removal
 	// fullDisks has the full disk that each site has reported.
 	fullDisks map[string]string
 	// silent is set for the sites that did not answer their last check.
@@ -382,7 +402,7 @@ func newPeerCopies(dir *host.Directory) *peerCopies {
 		copies:       map[string]events.PeerAdded{},
 		noCopy:       map[string]time.Time{},
 		namesakes:    map[string]namesake{},
-		removals:     map[string]*events.DirectoryEnd{},
+		removals:     map[string]removal{},
 		fullDisks:    map[string]string{},
 		silent:       map[string]bool{},
 	}
@@ -518,11 +538,13 @@ func (p *peerCopies) withNewestPrimary(by string) (newest *api.Replacement) {
 }
 
 // hasPrimary reports whether another site is known to be primary too. A split brain with a mere replica does not count.
-func (p *peerCopies) hasPrimary() bool {
+func (p *peerCopies) hasPrimary() bool { return p.hasPrimaryBesides("") }
+
+func (p *peerCopies) hasPrimaryBesides(site string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, s := range p.splits {
-		if s != nil && s.Theirs.Primary {
+	for peer, s := range p.splits {
+		if peer != site && s != nil && s.Theirs.Primary {
 			return true
 		}
 	}
@@ -546,6 +568,10 @@ func (p *peerCopies) setSilent(site string, silent bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.silent[site] = silent
+	if r := p.removals[site]; silent {
+		r.asked = false
+		p.removals[site] = r
+	}
 }
 
 func (p *peerCopies) isSilent(site string) bool {

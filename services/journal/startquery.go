@@ -1,6 +1,7 @@
 package journal
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -48,18 +49,21 @@ type peerAnswer struct {
 	peer   events.PeerAdded
 	listed chan struct{}          // closed once byPath is final
 	byPath map[string]*copyAnswer // empty if the peer gave no list
+	conn   *nats.Conn             // likewise nil; it stays open for siteStartMax
 }
 
 // copyAnswer is what a peer says about one directory.
 type copyAnswer struct {
+	id      string // of its history
 	done    chan struct{}
 	history lineage.History // zero unless it has a promotion that replaces a primary
 }
 
-// await waits until the peers have said whether they have taken over the named directory. The peers are asked only once
-// after the service's start, by the first call. await calls found with each peer's history that contains a promotion
-// which replaces a primary. It returns when all peers have answered or failed, or when the query's timeout has passed.
-func (q *startQuery) await(ctx context.Context, name events.DirectoryName, found func(events.PeerAdded, lineage.History)) {
+// await waits until the peers have said whether they have taken over a directory, and tells its opening. The peers are
+// asked for their histories only once after the service's start, by the first call. await returns when all peers have
+// answered or failed, or when the query's timeout has passed.
+func (q *startQuery) await(ctx context.Context, od *openDirectory) {
+	name := od.Dir.Name
 	q.once.Do(q.start)
 	arrives := func(c <-chan struct{}) bool {
 		select {
@@ -75,9 +79,21 @@ func (q *startQuery) await(ctx context.Context, name events.DirectoryName, found
 		}
 		answer := a.byPath[name.Path]
 		if answer != nil && arrives(answer.done) && len(answer.history.Tags) > 0 {
-			found(a.peer, answer.history)
+			od.noteHistory(ctx, a.peer, answer.history)
+		}
+		there := cmp.Or(answer, &copyAnswer{}).id
+		if id := od.Store.Identity().History; a.conn != nil && there != id {
+			od.noteRemoval(ctx, a.peer, there, q.removals(ctx, a, id))
 		}
 	}
+}
+
+// removals asks a peer that has no copy of a history whether it has removed one. It returns nil if the request fails.
+func (q *startQuery) removals(ctx context.Context, a *peerAnswer, history string) []api.SharedDirectory {
+	ctx, cancel := context.WithTimeout(ctx, q.deps.Timeouts.PeerRequest)
+	defer cancel()
+	all, _ := api.RemovedAt(ctx, a.conn, a.peer, history) // splitBrainWatch asks again
+	return all
 }
 
 // start asks all peers at once, in the background. The query expires when all have answered, or at the timeout.
@@ -165,7 +181,10 @@ func (q *startQuery) ask(ctx context.Context, a *peerAnswer) error {
 	if err != nil {
 		return err
 	}
-	defer conn.Close()
+	go func() { // directories that open late ask for their removals
+		wait.Sleep(q.context(), siteStartMax)
+		conn.Close()
+	}()
 
 	list, err := sharedDirectories(ctx, conn, a.peer)
 	for rpc.IsNoResponder(err) && wait.Sleep(ctx, startRetryInterval) {
@@ -174,9 +193,10 @@ func (q *startQuery) ask(ctx context.Context, a *peerAnswer) error {
 	if err != nil {
 		return err
 	}
+	a.conn = conn
 	answers := make([]copyAnswer, len(list))
 	for i, there := range list {
-		answers[i].done = make(chan struct{})
+		answers[i] = copyAnswer{id: there.History, done: make(chan struct{})}
 		a.byPath[there.Path] = &answers[i]
 	}
 	listed()

@@ -91,6 +91,10 @@ type AttachReply struct {
 	Promotions []events.Tag `json:"promotions,omitempty"`
 	// Undisputed is set if other sites follow this primary now, and no peer has another history. Only a probe gets it.
 	Undisputed bool `json:"undisputed,omitempty"`
+	// Forced is set if this primary was promoted by force. OutdatedBy is that of [Status], unless only clients know of that
+	// site. Only a probe gets them.
+	Forced     bool   `json:"forced,omitempty"`
+	OutdatedBy string `json:"outdated_by,omitempty"`
 	// Awaited is set while guests should not start on this primary. Only a probe gets it.
 	Awaited AwaitedPeers `json:"awaited,omitzero"`
 	// Level is the owner's. The client announces its own in [clientproto.Recovery].

@@ -449,7 +449,7 @@ type SharedFilter struct {
 	// Followers requests the followers of each directory.
 	Followers bool `json:"followers,omitempty"`
 	// Removed asks instead which of the directories with these histories their primaries have removed. The reply has
-	// only Pool, Path, History and Ended.
+	// only Pool, Path, History, Ended and Replacing.
 	Removed []string `json:"removed,omitempty"`
 	// Revived makes Removed include the directories of which the site has a copy in use again.
 	Revived bool `json:"revived,omitempty"`
@@ -462,6 +462,8 @@ type SharedDirectory struct {
 	History string `json:"history,omitempty"`
 	// Followers are the sites that follow it there. It is nil if it was not requested or not sent.
 	Followers []string `json:"followers,omitempty"`
+	// Replacing is set for a removed directory whose last promotion there has replaced another primary. It is that claim.
+	Replacing *events.Mark `json:"replacing,omitempty"`
 }
 
 // SiteState answers the policy service's queries of the same names, from a state that the caller has read itself.

@@ -8,8 +8,8 @@ import (
 // StateReplaced is the [Status.State] of a replaced primary.
 const StateReplaced = "replaced"
 
-// MirrorOverrule makes a replaced primary take writes again, by a forced promotion. It is answered when the promotion
-// begins. The status shows its end.
+// MirrorOverrule makes a replaced primary take writes again, or an outdated one admit new guests, by a forced promotion.
+// It is answered when the promotion begins. The status shows its end.
 var MirrorOverrule = OfHost[Nothing, Nothing]("mirror.overrule", rpc.Taken, PrimaryOnly)
 
 // MirrorEmpty empties a replica that needs a resync, so that a first sync fills it. It is for a disk without room for
@@ -81,4 +81,13 @@ func (s *Status) Sides() *Split {
 		return s.Replaced.Sides
 	}
 	return s.Split
+}
+
+// ReplacedBy returns the site that is known to have replaced a primary, whether that has given way or is outdated. It
+// returns "" if there is none.
+func (s *Status) ReplacedBy() string {
+	if s.Replaced != nil {
+		return s.Replaced.By
+	}
+	return s.OutdatedBy
 }

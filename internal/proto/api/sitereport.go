@@ -17,6 +17,8 @@ type SiteReport struct {
 	OneSite bool `json:"one_site,omitempty"`
 	// AdmitsQemu is set if the qemus of guests can use a TCP listener of the client. Release 0.6.0 refuses it.
 	AdmitsQemu bool `json:"admits_qemu,omitempty"`
+	// Successor is a site that the client has found to be promoted over the owner's. Release 0.6.0 refuses it.
+	Successor string `json:"successor,omitempty"`
 }
 
 // ReportedLossesMax bounds the losses in a [SiteReport].

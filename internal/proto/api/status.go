@@ -275,6 +275,10 @@ type Status struct {
 	ForcedOver string `json:"forced_over,omitempty"`
 	// Successor is set at a replica that has the history of a former primary.
 	Successor *events.Successor `json:"successor,omitempty"`
+	// OutdatedBy is the site that has replaced a primary which still serves its running guests, and admits no new ones.
+	OutdatedBy string `json:"outdated_by,omitempty"`
+	// Unused is set at a primary without guests and local images. It gives way to a successor that has all its writes.
+	Unused bool `json:"unused,omitempty"`
 	// Replaceable is set at a primary that has taken no write since its site started.
 	Replaceable bool `json:"replaceable,omitempty"`
 	// Unchallenged is set with Replaceable while each site that could take over follows this primary, or has no copy.

@@ -72,6 +72,8 @@ type Opened struct {
 	// HasWriter is set if the image is not shared, and another client has the right to write.
 	HasWriter bool `json:"has_writer,omitempty"`
 	Lenient   bool `json:"lenient,omitempty"` // as in [events.ClientPolicy]
+	// OutdatedBy is a site that has replaced this primary. The client then begins no new session.
+	OutdatedBy string `json:"outdated_by,omitempty"`
 }
 
 // RightRequest specifies how a client waits for other writers.

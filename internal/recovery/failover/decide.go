@@ -272,9 +272,14 @@ func (g Goal) decideForced(p *pair) decision {
 
 	isOnlyCopy := len(here.nodes()) == 1 && len(here.OldCopies) == 0
 	isUnpromotable := !here.primary() && here.open() && here.status.Unpromotable
+	outdatedBy := here.status.OutdatedBy
 	switch {
-	case !here.primary() && here.status.Split != nil && p.there.primary():
+	case (!here.primary() || outdatedBy != "") && here.status.Split != nil && p.there.primary():
 		return g.needsFailback(p)
+	case outdatedBy != "":
+		return because(Blocked, "site %s has replaced this site, which admits no new guests; "+
+			"a forced promotion goes on without what was written there", outdatedBy).
+			as(fault.SplitBrain).try(hints.Here("mirror", "promote", "--force", p.target()))
 	case isUnpromotable && isOnlyCopy:
 		return because(Blocked, "its first sync has not ended, or it only copies a primary at this site, so it cannot be promoted; bring its primary back, or restore it from a backup").
 			as(fault.NotReady)

@@ -179,7 +179,23 @@ func (m *Move) overrule(ctx context.Context, p *pair) error {
 	if err := p.peer.client.YieldTo(ctx, name, m.site, false); err != nil {
 		return err
 	}
-	return api.MirrorResync.Do(ctx, p.peer.client, api.Resync{DirectoryName: name, KeepRefused: true})
+	err := api.MirrorResync.Do(ctx, p.peer.client, api.Resync{DirectoryName: name, KeepRefused: true})
+	if err == nil {
+		m.awaitAdmitting(ctx, p.here)
+	}
+	return err
+}
+
+// admittingTimeout is the time in which an outdated primary notices that its successor resyncs from it.
+const admittingTimeout = 10 * time.Second
+
+// awaitAdmitting waits briefly until the primary here admits new guests again. If it does not, its status says why.
+func (m *Move) awaitAdmitting(ctx context.Context, here side) {
+	ctx, cancel := context.WithTimeout(ctx, admittingTimeout)
+	defer cancel()
+	for status := here.status; status.OutdatedBy != "" && wait.Sleep(ctx, admin.RetryDelay); {
+		status, _ = api.DirectoryStatus.Call(ctx, m.Here.HostOnce(here.Directory), api.Nothing{}) // no answer ends the wait
+	}
 }
 
 // givenUp returns what a step would give up: the writes that one site has made since the histories diverged. That site

@@ -40,3 +40,10 @@ func (r Relation) Reversed() Relation {
 	}
 	return r
 }
+
+// IsReplacedBy reports whether the promotion with a tag replaces the primary of h, when the promoted site's history is
+// gone and cannot be compared. It does not if h contains that promotion or a later forced one, or may have forgotten them.
+func (h History) IsReplacedBy(promotion events.Tag) bool {
+	voids := func(t events.TagClaimed) bool { return t.Reason == events.TagForced && t.Tag >= promotion }
+	return len(h.Tags) > 0 && h.Tags[0].Tag < promotion && !slices.ContainsFunc(h.Tags, voids)
+}

@@ -34,3 +34,25 @@ func TestReplacement(t *testing.T) {
 		}
 	}
 }
+
+func TestIsReplacedBy(t *testing.T) {
+	const promotion = 10
+	opened := func(tag events.Tag) events.TagClaimed { return events.TagClaimed{Tag: tag, Reason: events.TagOpened} }
+	forced := func(tag events.Tag) events.TagClaimed { return events.TagClaimed{Tag: tag, Reason: events.TagForced} }
+	type tags = []events.TagClaimed
+	for name, c := range map[string]struct {
+		tags tags
+		want bool
+	}{
+		"it has not heard of it":    {tags{opened(1), opened(2)}, true},
+		"an earlier fail-over":      {tags{opened(1), forced(5)}, true},
+		"many restarts":             {tags{opened(1), opened(11)}, true},
+		"it has followed it":        {tags{opened(1), forced(promotion), opened(11)}, false},
+		"it has overruled it":       {tags{opened(1), forced(11)}, false},
+		"it has forgotten the time": {tags{opened(11)}, false},
+	} {
+		if got := (History{Tags: c.tags}).IsReplacedBy(promotion); got != c.want {
+			t.Errorf("%s: replaced is %v, want %v", name, got, c.want)
+		}
+	}
+}

@@ -421,6 +421,7 @@ func (cc *clientConn) answerLookup(
 ) (clientproto.Opened, error) {
 	d, err := cc.lookUp(ctx, s, req)
 	opened := clientproto.Opened{Description: d, Cleared: cc.server.table.Cleared(d.Image)}
+	opened.OutdatedBy = cc.server.cfg.OutdatedBy()
 	if err != nil || h == nil {
 		return opened, err
 	}

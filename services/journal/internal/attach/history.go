@@ -167,6 +167,7 @@ func (h history) common(s api.AttachState) (events.Position, error) {
 // used another directory of this name, or a later primary.
 func (h history) probe(s api.AttachState) (reply api.AttachReply, err error) {
 	reply.State = h.stateForClient(h.end)
+	reply.Forced = h.latestExcept(keepsPrimary).Reason == events.TagForced
 	for i, t := range h.tags {
 		if i == 0 || !keepsPrimary(t) {
 			reply.Promotions = append(reply.Promotions, rank(t))

@@ -27,8 +27,19 @@ func (srv *Server) takeReport(r api.SiteReport) error {
 	for i, s := range r.Refused {
 		r.Refused[i].URL = printable(s.URL[:min(len(s.URL), reportedURLMax)])
 	}
+	r.Successor = printable(r.Successor[:min(len(r.Successor), reportedURLMax)])
 	cc.report.Store(&r)
 	return nil
+}
+
+// ReportedSuccessor returns a site that a connected client has found to be promoted over this one, or "".
+func (srv *Server) ReportedSuccessor() (site string) {
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	for _, cc := range srv.conns {
+		site = max(site, cc.lastReport().Successor)
+	}
+	return site
 }
 
 // lastReport returns the client's last report, or an empty one. cc may be nil.

@@ -72,6 +72,8 @@ type Config struct {
 	// Undisputed and Awaited return those fields of [api.AttachReply].
 	Undisputed func() bool
 	Awaited    func() api.AwaitedPeers
+	// OutdatedBy returns that field of [api.AttachReply].
+	OutdatedBy func() string
 	// BlockedByJob reports whether a job keeps writers from an image.
 	BlockedByJob func(events.ImageID) bool
 	// OpenImage and OpenSnapshot open a device as for an NBD client. release closes the image without a sync.
@@ -209,6 +211,14 @@ func (srv *Server) disconnect(ctx context.Context, id events.ClientID) error {
 	return nil
 }
 
+// DisconnectAll ends every client's connection, so that it attaches again. The caller holds the operation lock.
+func (srv *Server) DisconnectAll(ctx context.Context) (err error) {
+	for id := range srv.table.All().Clients {
+		err = errors.Join(err, srv.disconnect(ctx, id))
+	}
+	return err
+}
+
 func checkAttach(req api.AttachRequest) error {
 	switch {
 	case req.Protocol != clientproto.Protocol:
@@ -252,6 +262,7 @@ func (srv *Server) probeOrAdmit(ctx context.Context, req api.AttachRequest) (api
 		reply, err := srv.history().probe(req.State)
 		reply.Undisputed = srv.cfg.Undisputed()
 		reply.Awaited = srv.cfg.Awaited()
+		reply.OutdatedBy = srv.cfg.OutdatedBy()
 		return reply, err
 	}
 	if err := checkAttach(req); err != nil {

@@ -24,6 +24,12 @@ func (s *Latch) Reset(armed bool) {
 	s.state.Store(state)
 }
 
+// Arm makes a written latch armed again. The caller must find out itself what was written before.
+func (s *Latch) Arm() { s.state.CompareAndSwap(nil, &latchState{}) }
+
+// Disarm makes an armed latch count as written. A closed one stays closed.
+func (s *Latch) Disarm() { _ = s.pass(true) } // the error only says that it is closed
+
 // Close makes all further changes of data fail with refusal, because another site has replaced this primary. It does
 // so, and returns true, only if the latch is armed: no guest has written, and the latch is not closed already.
 func (s *Latch) Close(refusal error) bool {

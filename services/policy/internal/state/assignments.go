@@ -22,6 +22,8 @@ type Assignments struct {
 	Copies       map[string]uint64
 	// Removed is set once a release has deleted the owner's copy and the journal.
 	Removed bool
+	// Replacing is the claim of the site's last promotion if that has replaced another primary, and otherwise nil.
+	Replacing *events.Mark
 	// DiscardFailure is the latest refusal to delete an old copy. It does not count as a failure of the seat.
 	DiscardFailure *Failure
 }
@@ -65,7 +67,7 @@ type Request struct {
 	Assignment              events.Assignment
 	Release, Demote, Remove bool
 	Discard                 bool   // the release goes to a node without the seat, and only deletes its old copy
-	Promote                 bool   // of an acquire
+	Promote, Replace        bool   // of an acquire
 	Resync                  uint64 // of an acquire: the number of the requested resync
 	At                      events.Instant
 }
@@ -205,6 +207,12 @@ func (a *Assignments) applyAcquireAck(f *events.AcquireAcknowledged) {
 	a.Removed = false
 	a.Copies[f.Node] = copyRank + f.Epoch
 	a.Owned = f.Role == events.Master
+	if r.Promote {
+		a.Replacing = nil
+	}
+	if r.Promote && r.Replace {
+		a.Replacing = new(f.Mark)
+	}
 }
 
 // applyReleaseAck applies a node's answer to a request to release a seat or to discard an old copy. After a successful

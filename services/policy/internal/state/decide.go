@@ -374,7 +374,7 @@ func (v *view) refuseRoleChange() events.Fact {
 func requestOf(fact events.Fact) (Request, bool) {
 	switch f := fact.(type) {
 	case *events.AcquireRequested:
-		return Request{Assignment: f.Assignment, Promote: f.Promote != "", Resync: f.Resync, At: f.At}, true
+		return Request{Assignment: f.Assignment, Promote: f.Promote != "", Replace: f.Replace, Resync: f.Resync, At: f.At}, true
 	case *events.ReleaseRequested:
 		return Request{Assignment: f.Assignment, Release: true, Demote: f.Demote, Remove: f.Remove, Discard: f.Discard, At: f.At}, true
 	}

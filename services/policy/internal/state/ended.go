@@ -171,7 +171,12 @@ func (s *State) RemovedAmong(f api.SharedFilter) []api.SharedDirectory {
 		}
 		history := s.identityOf(d)
 		if slices.Contains(f.Removed, history) && (f.Revived || !s.isRevived(d)) {
-			all = append(all, api.SharedDirectory{Pool: f.Pool, Path: d.Name.Path, Ended: end, History: history})
+			removed := api.SharedDirectory{Pool: f.Pool, Path: d.Name.Path, Ended: end, History: history}
+			// A replica's last promotion may have been discarded since.
+			if a := s.Assignments[d.ID]; a != nil && d.Intent.Role == events.Master {
+				removed.Replacing = a.Replacing
+			}
+			all = append(all, removed)
 		}
 	}
 	for _, d := range s.Forgotten {

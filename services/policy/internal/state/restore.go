@@ -133,7 +133,7 @@ func (d *Directory) restate(f *events.DirectoryRestated) {
 // restated returns the record of a directory's answered requests for a snapshot.
 func (a *Assignments) restated(id events.DirectoryID) *events.AssignmentsRestated {
 	f := &events.AssignmentsRestated{
-		Directory: id, Tag: a.Tag, Owned: a.Owned, EverAcquired: a.EverAcquired, Removed: a.Removed, Copies: a.Copies,
+		Directory: id, Tag: a.Tag, Owned: a.Owned, EverAcquired: a.EverAcquired, Removed: a.Removed, Replacing: a.Replacing, Copies: a.Copies,
 		Owner: a.Owner.record(), Others: map[string]events.OccupancyRecord{}, DiscardFailure: a.DiscardFailure.record(),
 	}
 	for node, o := range a.Others {
@@ -149,6 +149,7 @@ func (a *Assignments) restate(f *events.AssignmentsRestated) {
 	a.Owned = f.Owned
 	a.EverAcquired = f.EverAcquired
 	a.Removed = f.Removed
+	a.Replacing = f.Replacing
 	a.DiscardFailure = failureOf(f.DiscardFailure)
 	clear(a.Copies)
 	maps.Copy(a.Copies, f.Copies)

@@ -1,0 +1,228 @@
+package gateway
+
+// This file keeps new sessions from a primary that another site has replaced. A link stays with such a primary for the
+// sake of the guests that run there, whose writes the successor may lack.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/nbd"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/hints"
+)
+
+// silentSiteInterval is how long new sessions do not wait for a site again, after it has kept one waiting. A guest's start
+// opens several images, and libvirt's hook has only seconds for all of them.
+const silentSiteInterval = 10 * time.Second
+
+// successor is a site that the client has found to be promoted over a primary.
+type successor struct {
+	Site string     `json:"site"`
+	Over events.Tag `json:"over"` // the promotion of that primary; its next one makes the record void
+}
+
+// knownSuccessor returns the site that the client knows to have replaced the link's primary, or "".
+func (l *link) knownSuccessor() string {
+	if l.successor.Over != l.state.Promotion {
+		return ""
+	}
+	return l.successor.Site
+}
+
+// Admit returns an error if a session on an image would be a new one at a primary that is known to be replaced. A
+// snapshot is the same at every site. For an NBD client, ctx must be that of [nbd.Exports].Open.
+func (d *Directory) Admit(ctx context.Context, image, snapshot string) error {
+	if snapshot != "" || events.CheckName(image) != nil { // [Directory.Open] refuses such a name
+		return nil
+	}
+	l := d.link
+	began := time.Now()
+	lookUp := func() (clientproto.Opened, error) {
+		return callJSON[clientproto.Opened](ctx, l, &call{Verb: clientproto.Lookup}, clientproto.Name{Image: image})
+	}
+	found, err := lookUp()
+	if err != nil || l.isReconnect(ctx, found.Image) {
+		return err
+	}
+	all := l.lookAround(ctx, began)
+	if all != nil {
+		// Ask again, because a planned fail-over may have moved the link meanwhile.
+		if found, err = lookUp(); err != nil {
+			return err
+		}
+	}
+
+	l.mu.Lock()
+	defer l.unlock()
+	name := l.state.Directory
+	l.noteSuccessor(all)
+	by := cmp.Or(found.OutdatedBy, l.knownSuccessor())
+	if by == "" {
+		own, _ := lists.Find(all, l.isOwn)
+		return checkUnopened(own, all, name)
+	}
+	err = fault.New(fault.SplitBrain, "site %s has replaced the primary of %s, at which only running guests go on: use that site, "+
+		"or see `%s`; to go on without what was written there, run `%s`",
+		by, name, hints.Command("status"), hints.Command("mirror", "promote", "--force", hints.Directory(name.String())))
+	l.logger.Warn("a guest is refused", "image", name.Join(image), "error", err)
+	return err
+}
+
+// isReconnect reports whether the NBD client of ctx is a running guest that has used an image through this link.
+func (l *link) isReconnect(ctx context.Context, image events.ImageID) bool {
+	if nbd.Client(ctx) == "" {
+		return false
+	}
+	l.mu.Lock()
+	defer l.unlock()
+	process := nbd.Process(ctx)
+	tethered := l.findTether(func(m *mapping) bool { return m.Process == process && m.Image.Image == image }) != nil
+	reserved := process == 0 && l.reserved[image] != nil
+	return tethered || reserved || l.state.Users.Expects(image, process)
+}
+
+// lookAround probes all sites for a session that began to open at a time. It returns nil if there is no other site, if
+// the link has asked them since, or if one has just kept a session waiting.
+func (l *link) lookAround(ctx context.Context, began time.Time) []candidate {
+	l.mu.Lock()
+	name := l.state.Directory
+	// A client that knows a successor asks even its only site, to learn that the successor has given up.
+	due := (len(l.sites) > 1 && began.After(l.nextLook)) || l.knownSuccessor() != ""
+	l.unlock()
+	if !due {
+		return nil
+	}
+
+	defer l.noteLook(time.Now())
+	ctx, cancel := context.WithTimeout(ctx, otherSitesTimeout)
+	defer cancel()
+	all := make([]candidate, len(l.sites))
+	var probing sync.WaitGroup
+	for i := range all {
+		probing.Go(func() { all[i] = l.probe(ctx, i, name, nil) })
+	}
+	probing.Wait()
+	return all
+}
+
+// noteLook records that the link has probed its sites, from a time until now.
+func (l *link) noteLook(began time.Time) {
+	l.mu.Lock()
+	defer l.unlock()
+	l.nextLook = time.Now()
+	if l.nextLook.Sub(began) >= queryTimeout {
+		l.nextLook = l.nextLook.Add(silentSiteInterval)
+	}
+}
+
+// isOwn reports whether a candidate is the primary that the link uses, or has used last.
+func (l *link) isOwn(c candidate) bool {
+	return c.state.History == l.state.History && c.state.Promotion == l.state.Promotion && c.state.History != ""
+}
+
+// noteSuccessor records what the sites' answers say about a successor of the link's primary. A successor that falls
+// silent is not forgotten. It is once all peers follow that primary, or it is demoted and no other site can be primary.
+func (l *link) noteSuccessor(all []candidate) {
+	found := l.successor
+	own, _ := lists.Find(all, l.isOwn)
+	promoted, isPromoted := lists.Find(all, func(c candidate) bool { return c.err == nil && c.supersedes(l.state.AttachState) })
+	isDemoted := func(c candidate) bool { return c.site.Name == found.Site && fault.CodeOf(c.err) == fault.NotPrimary }
+	switch {
+	case isPromoted:
+		found = successor{Site: promoted.site.Name, Over: l.state.Promotion}
+	case own.followed, slices.ContainsFunc(all, isDemoted) && !slices.ContainsFunc(all, candidate.isSilent):
+		found = successor{}
+	}
+	if found != l.successor {
+		l.successor = found
+		l.refusalsChanged.Notify() // the owner gets a new report
+		l.recordOrigin()
+	}
+}
+
+// unopenedError says that a site is a directory's primary, but that no node has the directory open.
+type unopenedError struct{ error }
+
+func (e unopenedError) Unwrap() error { return e.error }
+
+// checkUnopened returns an error if new sessions must wait with the primary c, because another site is primary too, and
+// cannot say yet whether it was promoted over c. A site that was itself promoted by force waits for no other.
+func checkUnopened(c candidate, all []candidate, name events.DirectoryName) error {
+	other, found := lists.Find(all, func(other candidate) bool { return errors.As(other.err, new(unopenedError)) })
+	if !found || !c.replaceable {
+		return nil
+	}
+	return fault.New(fault.NotReady, "%s is primary at %s too, which may have replaced %s, and does not have it open: wait, or demote one of them",
+		name, other.url, c.url)
+}
+
+// stayWithGuests rules out every other site if the link's last primary is known to be replaced, and guests of the
+// gateway's previous process may still run there. A restart must not take their writes from them.
+func (l *link) stayWithGuests(all []candidate) {
+	l.mu.Lock()
+	defer l.unlock()
+	mapped := slices.ContainsFunc(l.state.Mapped, func(m *mapping) bool { return m.Ended == "" })
+	hasGuests := mapped || (len(l.reserved) > 0 && len(l.state.Users) > 0)
+	own := slices.IndexFunc(all, func(c candidate) bool { return c.err == nil && l.isOwn(c) })
+	if !hasGuests || own < 0 || cmp.Or(all[own].outdatedBy, l.knownSuccessor()) == "" {
+		return
+	}
+	for i, c := range all {
+		if c.err == nil && !l.isOwn(c) {
+			all[i].err = fault.New(fault.NotReady, "guests of %s still run at %s", l.state.Directory, all[own].url)
+		}
+	}
+}
+
+// restoreUsers is called when a link starts. The sessions of the previous process have broken, and none outlasts a boot.
+func (l *link) restoreUsers() {
+	if l.state.Boot != l.boot {
+		l.state.Users = nil
+	}
+	l.state.Users.BreakAll()
+	l.state.Boot = l.boot
+	if l.log != nil {
+		served, _ := l.readHistories(l.state.Directory) // [link.choose] reports the error
+		l.successor = served[l.state.History].Successor
+	}
+}
+
+// beginUse records the session of an NBD client, so that the client is known when it reconnects, also after a restart.
+func (i *Image) beginUse() {
+	i.changeUsers(func() {
+		i.listed = true
+		i.link.state.Users.Begin(i.hold.Image, i.process)
+	})
+}
+
+// endUse records the end of such a session, once. closed is set if the client has disconnected of its own accord.
+func (i *Image) endUse(closed bool) {
+	i.changeUsers(func() {
+		if i.listed {
+			i.link.state.Users.End(i.hold.Image, i.process, closed)
+		}
+		i.listed = false
+	})
+}
+
+func (i *Image) changeUsers(change func()) {
+	l := i.link
+	l.mu.Lock()
+	defer l.unlock()
+	was := i.listed
+	if i.hold.Snapshot == 0 {
+		change()
+	}
+	if i.listed != was && l.log != nil {
+		l.save()
+		l.commit()
+	}
+}
