@@ -367,7 +367,7 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 	if cfg.Cluster.Secret == "" {
 		opts.CustomRouterAuthentication = userCheck(cfg.LocalUsers.Guard(cfg.Log))
 	}
-	if cfg.member != nil && !cfg.withheld {
+	if cfg.member != nil && (!cfg.withheld || cfg.member.voter.wasAdmitted()) { // then its services run, and may append
 		opts.Cluster.Permissions = closedRoute()
 	}
 	return opts, cfg.Cluster.configure(opts)

@@ -61,7 +61,7 @@ func (m *Member) watchRoutes(ctx context.Context) {
 			exists, end := context.WithCancel(ctx)
 			known[r] = end
 			opening.Go(func() {
-				// A server whose own routes begin open has no JetStream, is growing into a cluster, or is of release 0.6.0.
+				// A server whose own routes begin open has neither JetStream nor services, is growing into a cluster, or is of release 0.6.0.
 				if info.Import == nil || m.awaitOneHistory(exists, info.RemoteName) {
 					r.open(info.RemoteID)
 				}

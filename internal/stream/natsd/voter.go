@@ -337,6 +337,11 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 
 	decision := all.decide(self)
 	if admitted && decision.doubt.ofHistory() {
+		// The services take seconds to stop, and a route that is open already would carry votes meanwhile.
+		decision.step = withhold
+		if err := m.carryOut(ctx, decision, all); err != nil {
+			m.cfg.Log.Error("JetStream cannot be stopped before the services", "error", err)
+		}
 		m.cfg.Log.Error("this node stops voting, and starts again", "reason", decision.reason)
 		close(m.mustRestart)
 		return 0
