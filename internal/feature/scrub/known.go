@@ -240,13 +240,25 @@ func (k *Known) save() bool {
 // Verification returns the last one at this site, or zero.
 func (k *Known) Verification() Verification { return k.get().Verification }
 
-// Verified records the result of `mirror verify` against a peer: the mismatches that remain, their bytes, and the blocks
-// among them that no checksum decides. complete says that all blocks were compared. Otherwise nothing known is ended.
-func (k *Known) Verified(peer string, mismatches, bytes uint64, undecided compare.Finding, complete bool) {
-	k.change(func(known knowledge) knowledge {
-		if complete || mismatches >= known.Mismatches {
-			known = known.verified(mismatches, bytes, time.Now())
-		}
-		return known.with(peer, known.Peers[peer].after(undecided, complete, now()))
-	})
+// Verified is the result of `mirror verify` against a peer.
+type Verified struct {
+	Peer              string
+	Mismatches, Bytes uint64          // that remain
+	Undecided         compare.Finding // the blocks among them that no checksum decides
+	// Incomplete is set if blocks of images or snapshots could not be compared. LeftOut is set if the copy has blocks that
+	// a verification never compares, such as those of restore points, in which a scrub may have found the difference.
+	Incomplete, LeftOut bool
+}
+
+// after returns the knowledge after a verification, which ends only what it has covered.
+func (k knowledge) after(v Verified, at time.Time) knowledge {
+	if !v.Incomplete || v.Mismatches >= k.Mismatches {
+		k = k.verified(v.Mismatches, v.Bytes, at)
+	}
+	return k.with(v.Peer, k.Peers[v.Peer].after(v.Undecided, !v.Incomplete && !v.LeftOut, events.InstantOf(at)))
+}
+
+// Record records a verification.
+func (k *Known) Record(v Verified) {
+	k.change(func(known knowledge) knowledge { return known.after(v, time.Now()) })
 }

@@ -64,3 +64,14 @@ func TestDifferencesThatTheLastReleaseHasStored(t *testing.T) {
 		t.Errorf("%+v, %v", k, err)
 	}
 }
+
+func TestVerificationEndsNoDifferenceThatItLeavesOut(t *testing.T) {
+	known := knowledge{}.verified(1, 4096, time.Unix(1, 0)).with("east", difference{Since: 1, Compared: 1, Blocks: 1})
+	for v, want := range map[Verified][2]bool{
+		{Peer: "east"}: {false, false}, {Peer: "east", LeftOut: true}: {true, false}, {Peer: "east", Incomplete: true}: {true, true},
+	} {
+		if got := known.after(v, time.Unix(2, 0)); [2]bool{len(got.differences()) > 0, got.Mismatches > 0} != want {
+			t.Errorf("%+v leaves %+v", v, got)
+		}
+	}
+}

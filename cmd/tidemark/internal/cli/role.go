@@ -107,15 +107,28 @@ directory, which holds the images named POOL/IMAGE. POOL/TREE/... is a tree.
 // what it has given up. With force it returns a note on that instead, and one on what the promotion of an ended replica
 // does to its images, because a script is not asked about that.
 func (c *cli) checkCopy(ctx context.Context, s *admin.Client, name events.DirectoryName, force bool) (notes []string, _ error) {
-	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Details) // this must not use up the promotion's time
-	defer cancel()
+	host := s.Host
+	if force { // a note must not use up the promotion's time
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, c.timeouts.Details)
+		defer cancel()
+		host = s.HostOnce
+	}
 	d, err := s.Resolve(ctx, name)
-	if err != nil {
+	if err != nil && !force {
+		return nil, err
+	}
+	if err != nil || d.Role == events.Master {
 		return nil, nil //nolint:nilerr // the promotion reports the error
 	}
-	status, _ := api.DirectoryStatus.Call(ctx, s.HostOnce(d), api.Nothing{}) // heldBackLoss assumes the worst without it
+	status, err := api.DirectoryStatus.Call(ctx, host(d), api.Nothing{}) // heldBackLoss assumes the worst without it
+	if err != nil && !force {
+		return nil, err
+	}
 	switch text := overview.DifferenceText(&status); {
-	case text == "" || d.Role == events.Master:
+	case err != nil:
+		notes = append(notes, "its host did not say whether its copy is known to differ from another")
+	case text == "":
 	case force:
 		notes = append(notes, text)
 	case !demotedHere(ctx, s, status):

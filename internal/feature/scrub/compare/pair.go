@@ -293,8 +293,10 @@ func (r *pairRound) align(ctx context.Context, open []Difference) (_ []Differenc
 		common, err := r.reach(ctx, newest)
 		if err == nil && common >= newest {
 			open, err = r.fetch(ctx, open)
-			// What it still does not offer, it has removed or quarantined.
-			open = slices.DeleteFunc(open, func(d Difference) bool { return d.Theirs.Layer == 0 })
+			// What it still does not offer, it has removed or quarantined. Only a thorough caller asks about the latter.
+			if r.Thorough {
+				open = slices.DeleteFunc(open, func(d Difference) bool { return d.Theirs.Layer == 0 })
+			}
 		}
 		if err != nil {
 			return nil, err

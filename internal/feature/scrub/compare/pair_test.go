@@ -195,6 +195,16 @@ func TestDifferenceIsFoundInABusyObject(t *testing.T) {
 	expectFinding(t, east.run(east.leading(west)), "west", 1, "disk bytes 20480-24575")
 }
 
+// The peer may have quarantined the image, so a known difference must not end.
+func TestImageThatThePeerDoesNotOfferIsMissed(t *testing.T) {
+	r, east, west := twoSites(t)
+	r.log(events.ImageRemoved{Image: 1})
+	west.catchUp()
+	if got := east.run(east.leading(west)); !slices.Equal(got.Missed, []string{"west"}) {
+		t.Errorf("%+v", got)
+	}
+}
+
 func TestPeerThatIsAwayIsMissed(t *testing.T) {
 	_, east, west := twoSites(t)
 	for err, want := range map[error][]string{repair.ErrNoAnswer: {"west"}, repair.ErrNoCopy: nil} {

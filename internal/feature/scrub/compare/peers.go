@@ -49,7 +49,7 @@ func (c *comparison) comparePeer(ctx context.Context, cfg Config, o Options, pee
 	var own error // of this site's side
 	var finding Finding
 	lagging := voter{timeouts: cfg.Timeouts}
-	pair := Pair{Store: c.store, Other: peer.Remote}
+	pair := Pair{Store: c.store, Other: peer.Remote, Incomplete: len(c.store.QuarantinedImages()) > 0}
 	pair.Await = func(ctx context.Context, done func() bool) error {
 		lagging.await(ctx, done)
 		return ctx.Err()

@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/prose"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/feature/scrub"
 	"tidemark/internal/feature/scrub/compare"
 	"tidemark/internal/host"
 	"tidemark/internal/host/repair"
@@ -101,7 +102,10 @@ func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRe
 		return api.Verified{}, fmt.Errorf("verify %s: %w", vr.dir.Name, err)
 	}
 
-	vr.dir.Scrubs.Known.Verified(v.peer(), v.found.MismatchesTotal-v.found.Repaired, v.damaged, v.undecided, !v.pair.Incomplete)
+	vr.dir.Scrubs.Known.Record(scrub.Verified{
+		Peer: v.peer(), Mismatches: v.found.MismatchesTotal - v.found.Repaired, Bytes: v.damaged, Undecided: v.undecided,
+		Incomplete: v.pair.Incomplete, LeftOut: v.leftOut || len(v.quarantined) > 0,
+	})
 	return v.found, nil
 }
 
@@ -123,6 +127,7 @@ type verification struct {
 	lane       *bandwidth.Lane
 
 	quarantined map[events.ImageID]bool // at either side
+	leftOut     bool                    // this copy stores objects that are skipped
 	damaged     uint64                  // bytes that differ and were not repaired
 	undecided   compare.Finding         // those of them that no checksum decides
 
@@ -208,6 +213,7 @@ func (v *verification) count(ctx context.Context) (stored uint64) {
 	for at := (store.Cursor{}); at != repair.End() && ctx.Err() == nil; {
 		var page []store.Showing
 		page, at = repair.Reading{}.Page(in, at, repair.End())
+		v.leftOut = v.leftOut || slices.ContainsFunc(page, v.skips)
 		for _, s := range slices.DeleteFunc(page, v.skips) {
 			if s.Index != index {
 				countRow()
