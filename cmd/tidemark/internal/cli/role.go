@@ -132,8 +132,8 @@ func (c *cli) checkCopy(ctx context.Context, s *admin.Client, name events.Direct
 	case force:
 		notes = append(notes, text)
 	case !demotedHere(ctx, s, status):
-		return nil, fault.New(fault.Corrupt, "directory %s: %s; settle that first, as `%s` says, or promote with --force",
-			name, text, hints.Command("status"))
+		return nil, fault.New(fault.Corrupt, "%s%s; settle that first, as `%s` says, or promote with --force",
+			prose.Subject(name.String()), text, hints.Command("status"))
 	}
 	if force && d.Ended != nil {
 		if loss := heldBackLoss(d, status); loss != "" {
