@@ -122,10 +122,10 @@ func (c *cli) checkCopy(ctx context.Context, s *admin.Client, name events.Direct
 		return nil, nil //nolint:nilerr // the promotion reports the error
 	}
 	status, err := api.DirectoryStatus.Call(ctx, host(d), api.Nothing{}) // heldBackLoss assumes the worst without it
-	if err != nil && !force {
-		return nil, err
-	}
 	switch text := overview.DifferenceText(&status); {
+	case err != nil && !force:
+		return nil, fault.New(fault.Busy, "%show far its copy here has come is unknown, and whether it differs from another: %s",
+			prose.Subject(name.String()), err)
 	case err != nil:
 		notes = append(notes, "its host did not say whether its copy is known to differ from another")
 	case text == "":
