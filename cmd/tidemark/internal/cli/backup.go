@@ -292,19 +292,12 @@ func (r repoClient) prepareRestore(ctx context.Context, request api.BackupRestor
 	}
 
 	// Check that it has the image of --image.
-	var images []string
-	for _, b := range found {
-		if request.Image == "" {
+	if request.Image == "" {
+		for _, b := range found {
 			warnOfOmitted(r.cli, b)
-		} else if slices.Contains(b.Omitted, request.Image) {
-			return fault.New(fault.NotFound, "backup %s has no image %q: it omits %.300s", b.ID, request.Image, omittedText(b))
 		}
-		for _, image := range b.Images {
-			images = append(images, image.Names...)
-		}
-	}
-	if request.Image != "" && !slices.Contains(images, request.Image) {
-		return fault.New(fault.NotFound, "backup %s has no image %q; it has %.300s", request.ID, request.Image, strings.Join(images, ", "))
+	} else if err := checkHasImage(found, request); err != nil {
+		return err
 	}
 
 	// Create the directory, and first its pool if that is missing.
@@ -318,6 +311,21 @@ func (r repoClient) prepareRestore(ctx context.Context, request api.BackupRestor
 	}
 	r.cli.Infof("created pool %s", name.Pool)
 	return r.EnsureDirectory(ctx, name)
+}
+
+// checkHasImage returns an error unless the backup that was found for a request has the requested image.
+func checkHasImage(found []api.Backup, request api.BackupRestoreRequest) error {
+	var names []string
+	for _, b := range found {
+		names = append(names, imageNamesOf(b)...)
+		if slices.Contains(names, request.Image) {
+			return nil
+		}
+		if slices.Contains(b.Omitted, request.Image) {
+			return fault.New(fault.NotFound, "backup %s has no image %q: it omits %.300s", b.ID, request.Image, omittedText(b))
+		}
+	}
+	return fault.New(fault.NotFound, "backup %s has no image %q; it has %.300s", request.ID, request.Image, strings.Join(names, ", "))
 }
 
 func newBackupVerify(c *cli) *cobra.Command {

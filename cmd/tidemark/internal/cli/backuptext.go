@@ -63,10 +63,22 @@ func backupNotes(b api.Backup) string {
 	return strings.Join(notes, "; ")
 }
 
-// omittedText names the images that a backup lacks, with the reasons that it has recorded.
+func imageNamesOf(b api.Backup) (names []string) {
+	for _, image := range b.Images {
+		names = append(names, image.Names...)
+	}
+	return names
+}
+
+// omittedText names the images that a backup lacks, with the reasons that it has recorded. Those have their names from
+// the backup's start, and the others from its snapshot. So after a rename, one name can stand for two images.
 func omittedText(b api.Backup) string {
 	names := slices.Clone(b.Omitted)
+	held := imageNamesOf(b)
 	for i, name := range names {
+		if slices.Contains(held, name) {
+			names[i] = "another image that was later called " + name
+		}
 		if why := b.OmittedWhy[name]; why != "" {
 			names[i] += " (" + strings.ReplaceAll(why, "_", " ") + ")"
 		}
