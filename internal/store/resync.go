@@ -293,9 +293,9 @@ func (st *Store) trashMissing(newer *Store) {
 	at := stamp{position: st.progress.applied.Position, time: st.progress.applied.Time}
 	for _, img := range slices.Collect(maps.Values(st.catalogue.images)) {
 		_, there := newer.Image(img.id)
-		// If the newer copy has not handed out this ID yet, it has never had the image, and so has not removed it.
-		wasRemoved := !there && img.id < newer.NextImageID()
-		if !wasRemoved || !st.trash.mayRetain(img) {
+		// The newer copy has never had a higher number. It may have skipped a lower one after a loss, but in doubt the data stay.
+		mayBeRemoved := !there && img.id < newer.NextImageID()
+		if !mayBeRemoved || !st.trash.mayRetain(img) {
 			continue
 		}
 		for _, s := range img.snapshots {
