@@ -105,7 +105,7 @@ func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.T
 			run := hints.Here("schedule", "run", s.cfg.Directory.String(), p.Name)
 			out.SetError(hints.Errorf("%s: `%s` makes a new one", out.Error, run))
 		}
-	case s.images.needsBackup() && p.BackupOnly && (last.Outdated || s.starved == starvation{plan: p, after: last.ID}):
+	case s.images.needsBackup() && p.BackupOnly && (last.outdated() || s.starved == starvation{plan: p, after: last.ID}):
 		out.Overdue = true
 		out.SetError(s.outdatedError(p))
 	case s.images.needsBackup() && listed.tooOld(p, newest, s.unprotected[p.Name], now):

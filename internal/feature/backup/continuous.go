@@ -117,7 +117,7 @@ type progress struct {
 	base    string
 	covered events.Position
 	current time.Time
-	lag     float64 // of a replica at that time, in seconds
+	lag     api.Lag // of a replica at that time
 
 	// makesBase is set while a base is being made, and awaitsRestore while a restore suspends the uploads.
 	makesBase, awaitsRestore bool

@@ -143,7 +143,7 @@ func Gauges(role events.Role) host.Gauges {
 	return host.Gauges{Descs: []*prometheus.Desc{taken, age, moment}, Collect: func(s *api.Status, gauge host.SetGauge) {
 		for _, b := range s.Backups {
 			gauge(taken, float64(b.Time)/float64(time.Second), b.Repo, b.Schedule)
-			if c := b.Continuous; c != nil && c.ID != "" {
+			if c := b.Continuous; c != nil && c.ID != "" && !c.AgeUnknown {
 				gauge(moment, c.AgeSeconds, b.Repo, b.Schedule)
 			}
 			if b.ID != "" && !b.AgeUnknown {

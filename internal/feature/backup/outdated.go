@@ -37,7 +37,7 @@ func (s *series) checkOutdated(p Plan, due events.Instant, m moment, last good) 
 	if s.opened.Replica != nil {
 		run.delay = s.opened.Replica.Delay()
 	}
-	noneHasCounted := last.ID == "" || last.Outdated
+	noneHasCounted := last.ID == "" || last.outdated()
 	if noneHasCounted && !s.opened.takesSnapshots() {
 		run.unfedSince = p.Since
 	}
@@ -48,6 +48,12 @@ func (s *series) checkOutdated(p Plan, due events.Instant, m moment, last good) 
 	defer s.mu.Unlock()
 	s.starved = starvation{plan: p, after: last.ID}
 	return true
+}
+
+// storedFor reports whether m is an outdated backup of the run that was due at due, or of a manual run since. A time in
+// the future comes from a wrong clock, and must hold up no backup.
+func (m moment) storedFor(due events.Instant, now time.Time) bool {
+	return due <= m.OutdatedFor && m.OutdatedFor <= events.InstantOf(now)
 }
 
 func (c Copy) takesSnapshots() bool { return len(c.Store.Schedules().Schedules) > 0 }

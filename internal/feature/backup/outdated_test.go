@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/proto/api"
 )
@@ -45,9 +46,9 @@ func (s *shippingSite) snapshot(name string) {
 }
 
 // startHourly restarts the site with a schedule that only makes backups.
-func (s *shippingSite) startHourly() {
+func (s *shippingSite) startHourly(keep events.KeepCounts) {
 	s.kill()
-	settings := events.ScheduleSettings{EverySeconds: 3600, Backup: events.BackupSettings{Repo: "vault"}}
+	settings := events.ScheduleSettings{EverySeconds: 3600, Backup: events.BackupSettings{Repo: "vault", KeepCounts: keep}}
 	s.siteSchedules = map[string]events.TreeScheduleSet{"hourly": {Settings: settings, At: events.InstantOf(time.Now())}}
 	s.start()
 }
@@ -71,7 +72,7 @@ func TestOutdatedSnapshotDoesNotCountAsARun(t *testing.T) {
 		}
 		s.snapshot("old")
 		s.pass(3 * time.Hour)
-		s.startHourly()
+		s.startHourly(events.KeepCounts{})
 		s.pass(90 * time.Minute) // a run waits half a period for the snapshot of the directory's other schedule
 		demand("the first run", true, "old")
 		s.kill()
@@ -88,11 +89,62 @@ func TestOutdatedSnapshotDoesNotCountAsARun(t *testing.T) {
 	})
 }
 
+// A replica that catches up gets one old snapshot after the other.
+func TestOutdatedBackupsDisplaceNoRun(t *testing.T) {
+	withBase(t, baseInterval, func(s *shippingSite) {
+		demand := func(when string, want ...string) {
+			t.Helper()
+			if got := lists.Map(s.hourlyBackups(), func(b api.Backup) string { return b.Snapshot }); !slices.Equal(got, want) {
+				t.Errorf("%s: %q, want %q", when, got, want)
+			}
+		}
+		replay := func(name string) {
+			s.lag = 3 * time.Hour
+			s.snapshot(name)
+			s.lag = 0
+			s.pass(time.Minute)
+		}
+		s.startHourly(events.KeepCounts{Last: 1})
+		s.snapshot("good")
+		s.pass(5*time.Hour + 40*time.Minute)
+		replay("a")
+		replay("b")
+		s.kill()
+		s.start()
+		replay("c")
+		demand("one run", "good", "a")
+		s.pass(time.Hour)
+		demand("the next run", "good", "c")
+		s.snapshot("fresh")
+		s.pass(time.Minute)
+		demand("caught up", "fresh")
+	})
+}
+
+func TestAgeOfAMomentIncludesTheLag(t *testing.T) {
+	unknown := api.Lag{Unknown: true}
+	for what, c := range map[string]struct {
+		age, want   float64
+		then, now   api.Lag
+		wantUnknown bool
+	}{
+		"all is shipped":               {then: unknown, now: api.Lag{Seconds: 3}, want: 3},
+		"it has caught up since":       {age: 5, then: api.Lag{Seconds: 30}, want: 35},
+		"the lag is unknown":           {now: unknown, wantUnknown: true},
+		"it was unknown at the upload": {age: 5, then: unknown, want: 5, wantUnknown: true},
+	} {
+		got := api.ContinuousBackup{ID: "moment", AgeSeconds: c.age}
+		if addLag(&got, c.then, c.now); got.AgeSeconds != c.want || got.AgeUnknown != c.wantUnknown {
+			t.Errorf("%s: %+v", what, got)
+		}
+	}
+}
+
 func TestBackupHasTheNamesOfItsSnapshot(t *testing.T) {
 	withBase(t, baseInterval, func(s *shippingSite) {
 		s.create("logs", 512)
 		s.change("logs", 0, 512, false)
-		s.startHourly()
+		s.startHourly(events.KeepCounts{})
 		s.snapshot("n")
 		want := s.now()
 		for _, step := range [][2]string{{"disk", "t"}, {"logs", "disk"}, {"t", "logs"}} {

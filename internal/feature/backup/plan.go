@@ -62,8 +62,11 @@ type moment struct {
 	Position events.Position `json:"position"`
 	Time     events.Instant  `json:"time"` // when the snapshot was taken
 	Due      events.Instant  `json:"due,omitempty"`
-	Outdated bool            `json:"outdated,omitempty"` // see [repo.Scheduled]
+	// OutdatedFor is as in [repo.Scheduled].
+	OutdatedFor events.Instant `json:"outdated_for,omitempty"`
 }
+
+func (m moment) outdated() bool { return m.OutdatedFor != 0 }
 
 // newerThan reports whether the snapshot m is newer than the snapshot old. Within one tag, the position decides. Across
 // tags, either a higher position or a later time suffices, because neither is reliable: a new primary may have a lower

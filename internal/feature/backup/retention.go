@@ -50,7 +50,8 @@ func holds(b repo.Backup, image repo.Image) bool {
 //   - the whole series;
 //   - for each present image that the newest backup lacks, the backups that have that image;
 //   - each of these without the backups that are damaged or have only drafts (images that were still being filled), so
-//     that those displace no sound one.
+//     that those displace no sound one;
+//   - each of those without the outdated backups, so that these displace no run.
 func expired(
 	series []repo.Backup, s events.ScheduleSettings, present []repo.Image, damaged func(id string) bool,
 ) (ids []string, err error) {
@@ -80,7 +81,9 @@ func expired(
 	}
 	for _, group := range groups {
 		count(group)
-		count(without(group, func(b repo.Backup) bool { return damaged(b.ID) || choice.OnlyDrafts(b) }))
+		sound := without(group, func(b repo.Backup) bool { return damaged(b.ID) || choice.OnlyDrafts(b) })
+		count(sound)
+		count(without(sound, func(b repo.Backup) bool { return b.Scheduled.OutdatedFor != 0 }))
 	}
 	for _, b := range series {
 		if keptBy[b.ID] == 0 {

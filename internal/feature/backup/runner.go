@@ -69,14 +69,14 @@ type Copy struct {
 
 // Replica is what a backup must know of a copy that follows a primary.
 type Replica struct {
-	Lag     func() float64       // in seconds
+	Lag     func() api.Lag
 	Delay   func() time.Duration // the lag that is wanted
 	Primary func() hints.Place
 }
 
-func (c *Copy) lag() float64 {
+func (c *Copy) lag() api.Lag {
 	if c.Replica == nil {
-		return 0
+		return api.Lag{}
 	}
 	return c.Replica.Lag()
 }
@@ -142,7 +142,7 @@ func (g good) origin() origin {
 func (r *Runner) setLast(repo string, b repo.Backup) {
 	g := good{
 		Repo: repo, Schedule: b.Scheduled.Name, ID: b.ID,
-		Position: b.Position, Time: b.Time, Due: b.Scheduled.Due, Outdated: b.Scheduled.Outdated,
+		Position: b.Position, Time: b.Time, Due: b.Scheduled.Due, OutdatedFor: b.Scheduled.OutdatedFor,
 	}
 	r.last[g.origin()] = g
 }

@@ -97,12 +97,7 @@ func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
 			last.Continuous = shipper.progress.assess(p.interval(), o.end(), repository.lost(), time.Now())
 			stillStarting := shipper.progress.current.IsZero() && !last.Continuous.Late
 			last.Untried = last.Untried || stillStarting
-			// A replica's moment is older by its lag. If the replica has caught up since the last upload, the lag of then counts.
-			if c := last.Continuous; c.AgeSeconds > 0 {
-				c.AgeSeconds += max(shipper.progress.lag, o.lag())
-			} else if c.ID != "" {
-				c.AgeSeconds = o.lag()
-			}
+			addLag(last.Continuous, shipper.progress.lag, o.lag())
 		}
 	}
 
@@ -112,6 +107,19 @@ func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
 		Name: p.Name, Directory: r.cfg.Directory.String(), Tree: p.Tree, ScheduleSettings: p.Settings, BackupOnly: p.BackupOnly,
 		Next: s.next, LastBackup: &last,
 	}
+}
+
+// addLag makes a replica's moment older by its lag. If the copy has changed since the last upload, it may have caught
+// up, so the lag of then counts too.
+func addLag(c *api.ContinuousBackup, then, now api.Lag) {
+	if c.ID == "" {
+		return
+	}
+	if c.AgeSeconds == 0 {
+		then = now
+	}
+	c.AgeSeconds += max(then.Seconds, now.Seconds)
+	c.AgeUnknown = then.Unknown || now.Unknown
 }
 
 // Needs returns an error with the code [fault.Busy] if backups need the snapshots at a position. That is so while a

@@ -283,7 +283,8 @@ func (s *series) setImages(p Plan, images inventory, now time.Time) {
 // goalOf returns the snapshot that the schedule p should back up now, and the time for which that backup is due. A goal
 // with only the plan means that there is nothing to back up. A due backup waits until there is a newer snapshot than
 // the last backup's, because a second backup of the same snapshot would push another backup out of the retention.
-// A newer snapshot that is outdated is backed up, but the run stays due.
+// A newer snapshot that is outdated is backed up, but the run stays due. Each run stores only one of those, because a
+// replica that catches up gets one after the other.
 func (s *series) goalOf(p Plan) goal {
 	var due events.Instant
 	if p.BackupOnly {
@@ -299,7 +300,12 @@ func (s *series) goalOf(p Plan) goal {
 	s.mu.Unlock()
 	isNew := newest.Position != 0 && newest.newerThan(last.moment)
 	if p.BackupOnly && isNew {
-		newest.Outdated = s.checkOutdated(p, due, newest, last)
+		if s.checkOutdated(p, due, newest, last) {
+			if last.storedFor(due, time.Now()) {
+				return goal{plan: p}
+			}
+			newest.OutdatedFor = due
+		}
 	} else if p.BackupOnly && last.ID != "" {
 		s.checkOutdated(p, due, last.moment, last)
 	}
@@ -466,8 +472,8 @@ func (s *series) tryBackUp(ctx context.Context, repository *Repository, p Plan, 
 		return g, s.noSnapshotError()
 	}
 
-	scheduled := repo.Scheduled{Name: p.Name, Series: s.seriesOf(s.opened, p), Number: 1, Due: g.Due, Outdated: g.Outdated}
-	if g.Outdated { // the retention counts it at the time of its data, and the next owner finds the run due
+	scheduled := repo.Scheduled{Name: p.Name, Series: s.seriesOf(s.opened, p), Number: 1, Due: g.Due, OutdatedFor: g.OutdatedFor}
+	if g.outdated() { // the retention counts it at the time of its data, and the next owner finds the run due
 		scheduled.Due = g.Time
 	}
 	scheduled.Claim = claimOf(s.opened.Store.Tags(), g.Position).Chain

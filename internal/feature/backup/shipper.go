@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/job"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
 
@@ -53,7 +54,7 @@ type shipper struct {
 
 // branch is the newest moment in the repository, and the changes since.
 type branch struct {
-	lag      float64 // see [progress]
+	lag      api.Lag // see [progress]
 	tip      repo.Tip
 	tracker  *store.Tracker
 	to       destination

@@ -214,6 +214,7 @@ type shippingSite struct {
 	kill   func()
 
 	siteSchedules map[string]events.TreeScheduleSet
+	lag           time.Duration // the age of the entries that it logs
 
 	mu       sync.Mutex
 	messages []events.JournalMessage
@@ -314,7 +315,7 @@ func (s *shippingSite) claim() {
 func (s *shippingSite) log(e events.Event, before []events.Position, after contents) {
 	b := events.NewBatchBuilder(nil)
 	b.Append(events.Entry{Before: before, Event: e})
-	encoded, _ := b.Seal(s.at().Tag(), s.store.Applied(), 0, events.InstantOf(time.Now()))
+	encoded, _ := b.Seal(s.at().Tag(), s.store.Applied(), 0, events.InstantOf(time.Now().Add(-s.lag)))
 	s.applyEncoded(encoded, after)
 }
 

@@ -122,6 +122,8 @@ type ContinuousBackup struct {
 	// AgeSeconds is how long ago the primary was last known to equal that moment. It is zero while it does. So at a
 	// replica it includes the lag, except in release 0.6.0.
 	AgeSeconds float64 `json:"age_seconds"`
+	// AgeUnknown is set if the replica's lag is unknown, and AgeSeconds is only the least that it can be.
+	AgeUnknown bool `json:"age_unknown,omitempty"`
 	// Late is set while the interval is not kept. Error says why, or else what else fails.
 	Late  bool       `json:"late,omitempty"`
 	Error prose.Text `json:"error,omitempty"`

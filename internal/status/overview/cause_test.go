@@ -223,6 +223,14 @@ func TestContinuousBackupIsNoNewerThanItsReplica(t *testing.T) {
 	}
 }
 
+func TestUnknownAgeOfAMomentIsNotZero(t *testing.T) {
+	c := api.ContinuousBackup{ID: "moment", AgeUnknown: true}
+	row := Row{contents: &api.Contents{Images: 1}, Backups: []api.LastBackup{{Continuous: &c}}}
+	if got, text := row.Protection(time.Now()).Backup, MomentAgeText(c); got != (api.Coverage{Unknown: 1}) || !strings.HasPrefix(text, "unknown") {
+		t.Errorf("%+v, %q", got, text)
+	}
+}
+
 func TestCommandHidesNoCause(t *testing.T) {
 	lost, conflict, fewer := twenty(func(int, *api.Status) {}), twenty(func(int, *api.Status) {}), twenty(func(int, *api.Status) {})
 	lost.Rows[0].Losses = []api.Loss{{Image: "disk"}}

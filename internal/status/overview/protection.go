@@ -112,7 +112,9 @@ func (row Row) Protection(now time.Time) api.Protection {
 	var ages []float64             // of the backups
 	unknown := row.Replaced != nil // a replaced primary does not report its backups
 	for _, b := range row.Backups {
-		if c := b.Continuous; c != nil && c.ID != "" {
+		if c := b.Continuous; c != nil && c.AgeUnknown {
+			unknown = true
+		} else if c != nil && c.ID != "" {
 			ages = append(ages, max(c.AgeSeconds, row.Lag.Seconds)) // a replica of release 0.6.0 leaves its lag out
 		}
 		if b.AgeUnknown {

@@ -73,10 +73,10 @@ func (row Row) backupWarnings() []Warning {
 // MomentAgeText formats the age of a continuous backup's newest moment, which is the latest point in time that it can
 // restore.
 func MomentAgeText(c api.ContinuousBackup) string {
-	if c.ID != "" && c.AgeSeconds == 0 {
+	if c.ID != "" && c.AgeSeconds == 0 && !c.AgeUnknown {
 		return "up to date"
 	}
-	return BackupAgeText(api.LastBackup{ID: c.ID, AgeSeconds: c.AgeSeconds})
+	return BackupAgeText(api.LastBackup{ID: c.ID, AgeSeconds: c.AgeSeconds, AgeUnknown: c.AgeUnknown})
 }
 
 // continuousWarnings reports the continuous backups that lag or fail, all in one warning.

@@ -66,8 +66,8 @@ type Scheduled struct {
 	// Number orders the series without a clock: it exceeds that of every earlier backup.
 	Number uint64         `json:"number"`
 	Due    events.Instant `json:"due"` // the time that it was made for
-	// Outdated is set if its snapshot was too old to count as a run. Due is then the time of that snapshot.
-	Outdated bool `json:"outdated,omitempty"`
+	// OutdatedFor is the time of the run for which its snapshot was too old, if any. Due is then the time of that snapshot.
+	OutdatedFor events.Instant `json:"outdated_for,omitempty"`
 	// Claim is the chain of the claim of its position's tag. It tells apart histories that have used the same tag. Release
 	// 0.3.0 has recorded none.
 	Claim events.Chain `json:"claim,omitempty"`

@@ -32,7 +32,7 @@ func (f *Follower) features(own *follow.Copy) host.Features {
 		return f.Dir.Config.Schedules(f.Dir.Name)
 	}
 	replica := &backup.Replica{
-		Lag:     func() float64 { return f.Status.Lag(time.Now()).Seconds },
+		Lag:     func() api.Lag { return f.Status.Lag(time.Now()) },
 		Delay:   func() time.Duration { return f.Dir.Settings().Delay },
 		Primary: own.PrimaryPlace,
 	}
