@@ -21,10 +21,16 @@ type Directory struct {
 	closed sync.Once
 }
 
-// addUser adds a user, unless the link is ending.
+// addUser adds a user, unless the link is ending. A link that has stayed only to report a loss ends now, so that the user's
+// new link chooses its site again, and starts with a new record at the owner.
 func (l *link) addUser() bool {
 	l.mu.Lock()
 	defer l.unlock()
+	unused := l.stage == serving && l.err == nil && l.users <= 0 && len(l.requests) == 0
+	if unused && l.reportsLoss() {
+		l.beginLeaving()
+		l.pump()
+	}
 	if l.stage == leaving || l.err != nil {
 		return false
 	}
