@@ -319,7 +319,7 @@ func (l *link) queueRecovered() {
 	}
 	for _, h := range holds {
 		recovery.Open = append(recovery.Open, h.Subject)
-		if l.common != 0 && h.content > l.common {
+		if l.common != 0 && l.losses != nil {
 			recovery.Content[h.Image] = h.content
 		}
 		for object, version := range h.seen {

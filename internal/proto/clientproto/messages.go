@@ -107,7 +107,7 @@ type Recovery struct {
 	Read []Seen `json:"read,omitempty"`
 	// Common is the position up to which it knows this history, as of its last recovery.
 	Common events.Position `json:"common,omitzero"`
-	// Content has the version that it relies on, for each image that it has found in the lost part of a history.
+	// Content has the version that it relies on, for each open image. A gateway sends it if this history lacks its last position.
 	Content map[events.ImageID]events.Position `json:"content,omitempty"`
 	// Yields is set by every client, because an owner of release 0.6.0 otherwise ends the holds that were handed over.
 	Yields bool `json:"yields,omitempty"`

@@ -44,10 +44,16 @@ func (cc *clientConn) markOutdated(ctx context.Context, report clientproto.Recov
 		}
 		// A writer from before the promotion goes on, and the client has expected its writes.
 		goesOn := func(w clienttable.ClientHold) bool { return w.Since <= report.Common || !here.has(w.Since) }
-		known, current := report.Content[s.Image], h.image.ContentVersion()
-		further := forced && current > report.Common && here.has(current)
+		// Common is too late if this site was replaced, and has then overruled its successor. The content is exact.
+		known, isKnown := report.Content[s.Image]
+		since := report.Common
+		if isKnown {
+			since = min(since, known)
+		}
+		current := h.image.ContentVersion()
+		further := forced && current > since && here.has(current)
 		switch {
-		case known != 0 && here.lacks(known, current) && !srv.window.hasRestored(known):
+		case known > report.Common && here.lacks(known, current) && !srv.window.hasRestored(known):
 			stale[s.Image] = fmt.Sprintf("it has found version %v of image %s, which is lost", known, h.image.Name())
 		case further && !slices.ContainsFunc(srv.rights.otherWriters(h.image, cc.id), goesOn):
 			stale[s.Image] = fmt.Sprintf("image %s has other changes at the promoted site than where it was opened", h.image.Name())
