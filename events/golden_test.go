@@ -79,6 +79,7 @@ func fixtures() []fixture {
 	resync.Role = Slave
 	ofCopy := sampleAssignment()
 	ofCopy.Copy = true
+	replacing := RequestRecord{Assignment: sampleAssignment(), Promote: true, Replace: true, At: sampleInstant}
 	turn := sampleTurn()
 	source := &Source{Directory: "fedcba9876543210", Name: "vms/prod", Position: At(0x2007, 41), Time: sampleInstant - 1000, Node: "n1", Drill: true}
 	return append(all,
@@ -86,6 +87,9 @@ func fixtures() []fixture {
 		factFixture("acquire_clone", &AcquireRequested{Assignment: sampleAssignment(), Pool: "vms", Path: "/drill", At: sampleInstant, ClonedFrom: source}),
 		factFixture("acquire_copy", &AcquireRequested{Assignment: ofCopy, Pool: "vms", Path: "/prod/db", At: sampleInstant}),
 		factFixture("positions_fenced_copy", &PositionsFenced{Directory: sampleID, Node: "n2", Epoch: 301, At: sampleInstant}),
+		factFixture("assignments_replacing", &AssignmentsRestated{
+			Directory: sampleID, Replacing: new(sampleMark()), DiscardFailure: &FailureRecord{Request: replacing},
+		}),
 		factFixture("lifecycle_derived", &turn),
 		factFixture("acquire_resync", &resync),
 		factFixture("token_created_key", &TokenCreated{
@@ -249,6 +253,7 @@ func TestGoldenIsComplete(t *testing.T) {
 		"part":                        true,
 		"peer_added_key":              true,
 		"acquire_copy":                true,
+		"assignments_replacing":       true,
 		"acquire_clone":               true,
 		"directory_created_clone":     true,
 		"positions_fenced_copy":       true,

@@ -145,9 +145,10 @@ func sampleFacts() []Fact {
 
 func sampleOccupancy() OccupancyRecord {
 	a := sampleAssignment()
+	request := RequestRecord{a, true, true, true, true, true, false, 2, sampleInstant}
 	return OccupancyRecord{
 		Hosts: []HostRecord{{a, true, true, true, 2}}, Retrying: &a,
-		Failure: &FailureRecord{RequestRecord{a, true, true, true, true, true, 2, sampleInstant}, "busy", "it is in use", sampleInstant, 3, ""},
+		Failure: &FailureRecord{request, "busy", "it is in use", sampleInstant, 3, ""},
 	}
 }
 
