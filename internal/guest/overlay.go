@@ -55,20 +55,26 @@ func CheckOverlays(ctx context.Context, handle *hypervisor.Domain) error {
 
 // imageUse is how a guest used an image when it last stopped at this host.
 type imageUse struct {
-	// Until is when the guest stopped, or else when the image's overlay was last written. An older overlay is stale.
+	// Since and Until are when the guest stopped, or else the first and the last of the times at which the overlays above the
+	// image were last written. An overlay that is older than Since is stale.
+	Since time.Time `json:"since"`
 	Until time.Time `json:"until"`
 	// Version is that of the image's content under an overlay, if the gateway has told it.
 	Version string `json:"version,omitempty"`
 }
 
-// overlaysWritten returns, by the name of the image under it, when each of the domain's overlay files was last written.
-func (h *hook) overlaysWritten() map[string]time.Time {
-	written := map[string]time.Time{}
+// overlaysWritten returns, by the name of the image under them, when the domain's overlay files were last written, from the
+// top one down.
+func (h *hook) overlaysWritten() map[string][]time.Time {
+	written := map[string][]time.Time{}
 	for _, k := range h.domain.Disks {
-		for link := k.Backing; link != nil && k.Source.File != ""; link = link.Next {
-			info, err := os.Stat(h.files.path(k.Source.File))
-			if name, _ := link.Source.export(); err == nil && link.Source.imageIn(h.domain.label()) != "" {
-				written[name.String()] = info.ModTime()
+		var times []time.Time
+		for above, link := k.Source, k.Backing; link != nil && k.Source.File != ""; above, link = link.Source, link.Next {
+			if info, err := os.Stat(h.files.path(above.File)); err == nil && above.File != "" {
+				times = append(times, info.ModTime())
+			}
+			if name, _ := link.Source.export(); len(times) > 0 && link.Source.imageIn(h.domain.label()) != "" {
+				written[name.String()] = times
 			}
 		}
 	}
@@ -91,9 +97,10 @@ func (h *hook) noteOverlays(ctx context.Context) error {
 		return nil
 	}
 	uses := h.imageUses()
+	now := time.Now()
 	for _, k := range h.domain.Disks {
 		if name, _ := k.Source.export(); k.Source.imageIn(h.domain.label()) != "" {
-			uses[name.String()] = imageUse{Until: time.Now()}
+			uses[name.String()] = imageUse{Since: now, Until: now}
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, h.timeout)
@@ -103,7 +110,8 @@ func (h *hook) noteOverlays(ctx context.Context) error {
 		if err != nil {
 			version = "" // the time alone still tells an older overlay
 		}
-		uses[image] = imageUse{Until: written, Version: version}
+		slices.SortFunc(written, time.Time.Compare)
+		uses[image] = imageUse{Since: written[0], Until: written[len(written)-1], Version: version}
 	}
 	text, _ := json.Marshal(uses) // plain data always encode
 	return h.files.write(h.permits.noteFile(overlaysNote), text)
@@ -114,8 +122,8 @@ func (h *hook) checkOverlays(ctx context.Context) error {
 	uses := h.imageUses()
 	for image, written := range h.overlaysWritten() {
 		last := uses[image]
-		stale := written.Before(last.Until)
-		if written.Equal(last.Until) && last.Version != "" {
+		stale := written[0].Before(last.Since)
+		if !stale && !written[0].After(last.Until) && last.Version != "" {
 			version, err := h.version(ctx, h.domain.label().Gateway, image)
 			if err != nil {
 				return h.unserved(err)

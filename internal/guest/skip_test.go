@@ -161,6 +161,33 @@ func TestHookRefusesAnOverlayWhoseImageHasChanged(t *testing.T) {
 	a.must(a.call("prepare"))
 }
 
+func TestHookTakesALowerOverlayOfTheLastChain(t *testing.T) {
+	a, _ := twoHookHosts(t)
+	define := func(files ...string) {
+		chain := strings.ReplaceAll(diskOnImage("", "a"), "disk>", "backingStore>")
+		chain = strings.Replace(chain, "<disk", "<backingStore", 1)
+		for _, file := range files[1:] {
+			chain = `<backingStore type='file'><source file='` + file + `'/>` + chain + `</backingStore>`
+		}
+		a.xml = webWith(t, Label{}, strings.Replace(diskOnFile("vda", files[0]), "<target", chain+"<target", 1)).text
+	}
+	for age, file := range []string{"/upper", "/lower", "/earlier"} {
+		a.must(a.files.Touch(t.Context(), file))
+		a.must(os.Chtimes(a.files.path(file), time.Time{}, time.Now().Add(-time.Duration(age)*time.Minute)))
+	}
+	a.image.version = "first"
+	define("/upper", "/lower")
+	a.must(a.call("prepare started release"))
+
+	define("/earlier")
+	a.refuses(fault.Busy, "prepare")
+	define("/lower")
+	a.image.version = "rolled back"
+	a.refuses(fault.Busy, "prepare")
+	a.image.version = "first"
+	a.must(a.call("prepare"))
+}
+
 func TestHookKnowsOldXMLUnderAnotherUUID(t *testing.T) {
 	a, _ := twoHookHosts(t)
 	for _, file := range []string{"/old", "/reused", oldMarker(webUUID, "web", "/old"), oldMarker(webUUID, "web", "/reused"), oldMarker(webUUID, "web", "52:54")} {
