@@ -245,6 +245,7 @@ func (c *Client) startLink(s linkState, prepare func(*link)) *link {
 	l.logger = hints.LogAt(c.logger, l.ownerPlace)
 	l.next = 1
 	l.reserved = map[events.ImageID]*reservation{}
+	l.silentAt = map[int]time.Time{}
 	// The hour is only a placeholder. The cache resets the timer when it needs a later call of pump.
 	l.cache.timer = time.AfterFunc(time.Hour, func() {
 		l.mu.Lock()
@@ -252,9 +253,9 @@ func (c *Client) startLink(s linkState, prepare func(*link)) *link {
 		l.pump()
 	})
 	prepare(l)
-	l.restoreUsers()
 	l.restoreMappings()
 	l.restoreReservations()
+	l.restoreUsers()
 
 	var ctx context.Context
 	ctx, l.stop = context.WithCancelCause(c.ctx)

@@ -218,6 +218,8 @@ type reservation struct {
 	hold  *hold
 	since time.Time
 	at    events.Position // an operator's clear of the image after this position ends the reservation
+	// forAnyProcess is set if the guest is not among the link's users, so that any NBD client may be that guest.
+	forAnyProcess bool
 }
 
 // hasGuest reports whether a guest may rely on being the image's only writer. That is so if the image is not shared,

@@ -93,11 +93,15 @@ type link struct {
 	// removed are the images with a loss that the directory no longer has.
 	removed  []events.ImageID
 	eviction eviction
-	// successor is the last that the client has found in this history. Sessions that begin before nextLook seek none.
-	successor successor
-	nextLook  time.Time
-	setbacks  uint64        // counts the failures of [isSetback]
-	thaw      chan struct{} // closing it ends the last freeze; nil after that
+	// usersAwaited is since when the link, as one more user, waits for the NBD clients of the previous process; or zero.
+	usersAwaited time.Time
+	// successor is the last that the client has found in this history. Sessions that began before lookedAt seek none.
+	successor     successor
+	successorSeen time.Time // when it last answered as primary, or else when the link started
+	lookedAt      time.Time
+	silentAt      map[int]time.Time // when each site has last let a probe wait in vain
+	setbacks      uint64            // counts the failures of [isSetback]
+	thaw          chan struct{}     // closing it ends the last freeze; nil after that
 }
 
 // outage records since when and why a link has made no progress. It is zero while the link makes progress.
@@ -381,6 +385,7 @@ func (l *link) expire(now time.Time) {
 	l.mu.Lock()
 	defer l.unlock()
 	l.expireReservations(now)
+	l.expireUsers(now)
 	l.expireMappings(now)
 
 	answeredBefore := len(l.callbacks)

@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -22,6 +23,13 @@ import (
 // silentSiteInterval is how long new sessions do not wait for a site again, after it has kept one waiting. A guest's start
 // opens several images, and libvirt's hook has only seconds for all of them.
 const silentSiteInterval = 10 * time.Second
+
+const (
+	// successorInterval is how often a link asks whether a successor has given up.
+	successorInterval = 5 * time.Second
+	// followerLingers bounds how long a primary still takes a peer that is cut off for its follower.
+	followerLingers = 45 * time.Second
+)
 
 // successor is a site that the client has found to be promoted over a primary.
 type successor struct {
@@ -83,44 +91,77 @@ func (l *link) isReconnect(ctx context.Context, image events.ImageID) bool {
 	}
 	l.mu.Lock()
 	defer l.unlock()
-	process := nbd.Process(ctx)
+	return l.expects(image, nbd.Process(ctx))
+}
+
+// expects reports whether a new session of a process, or of an unknown one, continues its use of an image.
+func (l *link) expects(image events.ImageID, process int) bool {
 	tethered := l.findTether(func(m *mapping) bool { return m.Process == process && m.Image.Image == image }) != nil
-	reserved := process == 0 && l.reserved[image] != nil
+	r := l.reserved[image]
+	reserved := r != nil && (process == 0 || r.forAnyProcess)
 	return tethered || reserved || l.state.Users.Expects(image, process)
 }
 
-// lookAround probes all sites for a session that began to open at a time. It returns nil if there is no other site, if
-// the link has asked them since, or if one has just kept a session waiting.
+// lookAround probes the sites for a session that began to open at a time, except those that have just kept one waiting.
+// It returns nil if there is no other site, or if the link has asked them since.
 func (l *link) lookAround(ctx context.Context, began time.Time) []candidate {
 	l.mu.Lock()
 	name := l.state.Directory
 	// A client that knows a successor asks even its only site, to learn that the successor has given up.
-	due := (len(l.sites) > 1 && began.After(l.nextLook)) || l.knownSuccessor() != ""
+	due := (len(l.sites) > 1 && began.After(l.lookedAt)) || l.knownSuccessor() != ""
+	silentAt := maps.Clone(l.silentAt)
 	l.unlock()
 	if !due {
 		return nil
 	}
 
-	defer l.noteLook(time.Now())
+	defer l.noteLook()
 	ctx, cancel := context.WithTimeout(ctx, otherSitesTimeout)
 	defer cancel()
 	all := make([]candidate, len(l.sites))
 	var probing sync.WaitGroup
-	for i := range all {
+	for i, s := range l.sites {
+		if s != l.ownerSite.Load() && time.Since(silentAt[i]) < silentSiteInterval {
+			all[i].err = fault.New(fault.Timeout, "%s has not answered", s.identity().Name)
+			continue
+		}
 		probing.Go(func() { all[i] = l.probe(ctx, i, name, nil) })
 	}
 	probing.Wait()
 	return all
 }
 
-// noteLook records that the link has probed its sites, from a time until now.
-func (l *link) noteLook(began time.Time) {
+// noteLook records that the link has just probed its sites.
+func (l *link) noteLook() {
 	l.mu.Lock()
 	defer l.unlock()
-	l.nextLook = time.Now()
-	if l.nextLook.Sub(began) >= queryTimeout {
-		l.nextLook = l.nextLook.Add(silentSiteInterval)
+	l.lookedAt = time.Now()
+}
+
+// noteSilence records that a site has let a probe wait in vain.
+func (l *link) noteSilence(site int) {
+	l.mu.Lock()
+	defer l.unlock()
+	l.silentAt[site] = time.Now()
+}
+
+// recheckSuccessor asks the sites whether the known successor has given up. Running guests open no session that would, and
+// after the successor's next outage nobody could tell any more.
+func (l *link) recheckSuccessor(ctx context.Context) {
+	all := l.lookAround(ctx, time.Now())
+	l.mu.Lock()
+	defer l.unlock()
+	_, isPromoted := l.successorIn(all)
+	mayLinger := slices.ContainsFunc(all, candidate.isSilent) && time.Since(l.successorSeen) < followerLingers
+	if isPromoted || !mayLinger {
+		l.noteSuccessor(all)
 	}
+}
+
+// successorIn returns a site that has answered as a primary which was promoted over that of the link.
+func (l *link) successorIn(all []candidate) (_ successor, found bool) {
+	promoted, found := lists.Find(all, func(c candidate) bool { return c.err == nil && c.supersedes(l.state.AttachState) })
+	return successor{Site: promoted.site.Name, Over: l.state.Promotion}, found
 }
 
 // isOwn reports whether a candidate is the primary that the link uses, or has used last.
@@ -133,11 +174,12 @@ func (l *link) isOwn(c candidate) bool {
 func (l *link) noteSuccessor(all []candidate) {
 	found := l.successor
 	own, _ := lists.Find(all, l.isOwn)
-	promoted, isPromoted := lists.Find(all, func(c candidate) bool { return c.err == nil && c.supersedes(l.state.AttachState) })
+	promoted, isPromoted := l.successorIn(all)
 	isDemoted := func(c candidate) bool { return c.site.Name == found.Site && fault.CodeOf(c.err) == fault.NotPrimary }
 	switch {
 	case isPromoted:
-		found = successor{Site: promoted.site.Name, Over: l.state.Promotion}
+		found = promoted
+		l.successorSeen = time.Now()
 	case own.followed, slices.ContainsFunc(all, isDemoted) && !slices.ContainsFunc(all, candidate.isSilent):
 		found = successor{}
 	}
@@ -170,9 +212,16 @@ func (l *link) stayWithGuests(all []candidate) {
 	l.mu.Lock()
 	defer l.unlock()
 	mapped := slices.ContainsFunc(l.state.Mapped, func(m *mapping) bool { return m.Ended == "" })
-	hasGuests := mapped || (len(l.reserved) > 0 && len(l.state.Users) > 0)
+	unlisted := slices.ContainsFunc(slices.Collect(maps.Values(l.reserved)), func(r *reservation) bool { return r.forAnyProcess })
+	hasGuests := mapped || unlisted || len(l.state.Users) > 0
 	own := slices.IndexFunc(all, func(c candidate) bool { return c.err == nil && l.isOwn(c) })
-	if !hasGuests || own < 0 || cmp.Or(all[own].outdatedBy, l.knownSuccessor()) == "" {
+	if !hasGuests || own < 0 {
+		return
+	}
+	if promoted, found := l.successorIn(all); found {
+		l.successor = promoted // [link.noteSite] stores it
+	}
+	if cmp.Or(all[own].outdatedBy, l.knownSuccessor()) == "" {
 		return
 	}
 	for i, c := range all {
@@ -182,16 +231,38 @@ func (l *link) stayWithGuests(all []candidate) {
 	}
 }
 
-// restoreUsers is called when a link starts. The sessions of the previous process have broken, and none outlasts a boot.
+// restoreUsers is called when a link starts, after its reservations are restored. The sessions of the previous process have
+// broken, and none outlasts a boot.
 func (l *link) restoreUsers() {
+	for _, r := range l.reserved {
+		r.forAnyProcess = l.state.Boot == "" // release 0.6.0 has stored neither that nor its users
+	}
 	if l.state.Boot != l.boot {
 		l.state.Users = nil
 	}
 	l.state.Users.BreakAll()
 	l.state.Boot = l.boot
+	if l.state.Users.AnyBroken() { // a guest that has only read has no reservation to keep the link
+		l.users++
+		l.usersAwaited = time.Now()
+	}
 	if l.log != nil {
 		served, _ := l.readHistories(l.state.Directory) // [link.choose] reports the error
 		l.successor = served[l.state.History].Successor
+	}
+	l.successorSeen = time.Now()
+}
+
+// expireUsers ends the wait for the users of the previous process, once they are back or have had a reservation's time.
+func (l *link) expireUsers(now time.Time) {
+	switch {
+	case l.usersAwaited.IsZero():
+	case l.stage != serving:
+		l.usersAwaited = now
+	case !l.state.Users.AnyBroken() || now.Sub(l.usersAwaited) > l.timeout:
+		l.usersAwaited = time.Time{}
+		l.users--
+		l.pump()
 	}
 }
 

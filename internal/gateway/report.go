@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/redact"
@@ -25,10 +26,11 @@ func (l *link) keepReporting(ctx context.Context, at route, owner events.Level, 
 			Client: l.hello.Client, Incarnation: l.hello.Incarnation, Refused: l.refusedSites(at), Losses: losses,
 			OneSite: len(l.sites) == 1, AdmitsQemu: admitsQemu,
 		}
+		l.mu.Lock()
+		successor := l.knownSuccessor()
+		l.unlock()
 		if owner >= events.LevelOutdated {
-			l.mu.Lock()
-			current.Successor = l.knownSuccessor()
-			l.unlock()
+			current.Successor = successor
 		}
 		upToDate := slices.Equal(current.Refused, reported.Refused) &&
 			slices.Equal(current.Losses, reported.Losses) &&
@@ -41,7 +43,13 @@ func (l *link) keepReporting(ctx context.Context, at route, owner events.Level, 
 			}
 			reported = current
 		}
+		var recheck <-chan time.Time
+		if successor != "" {
+			recheck = time.After(successorInterval)
+		}
 		select {
+		case <-recheck:
+			l.recheckSuccessor(ctx)
 		case <-sitesChanged:
 		case <-lossesChanged:
 		case <-ended:

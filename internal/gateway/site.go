@@ -237,7 +237,7 @@ func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.At
 		return make([]candidate, 1), nil
 	}
 
-	defer l.noteLook(time.Now())
+	defer l.noteLook()
 	all := l.probeAll(ctx, func(ctx context.Context, site int) candidate {
 		c := l.probe(ctx, site, name, served)
 		if hasLog {
@@ -323,8 +323,12 @@ func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, s
 	}
 
 	// First ask which history the site has.
+	began := time.Now()
 	reply, err := query(api.AttachState{})
 	c := candidate{url: redact.URL(l.sites[site].URL), err: err, state: reply.State, promotions: reply.Promotions}
+	if c.isSilent() && time.Since(began) >= queryTimeout {
+		l.noteSilence(site)
+	}
 	c.site = l.sites[site].identity()
 	c.followed = reply.Undisputed
 	c.replaceable = reply.Level >= events.LevelOutdated && !reply.Undisputed && !reply.Forced

@@ -463,7 +463,7 @@ func (od *openDirectory) assemble(ctx context.Context) {
 		OpenSnapshot:      od.openSnapshot,
 		Undisputed:        od.isUndisputed,
 		Awaited:           od.res.awaitedPeers,
-		OutdatedBy:        func() string { return od.res.replacement.outdatedNote().OutdatedBy },
+		OutdatedBy:        od.outdatedBy,
 		Boot:              deps.Boot,
 		NATS:              deps.NATS,
 		Durable:           od.res.replicated() && deps.Durability != bus.Relaxed,

@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/prose"
 	"tidemark/internal/host"
 	"tidemark/internal/nbd"
+	"tidemark/internal/nbd/reconnect"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 	"tidemark/internal/status/overview"
@@ -59,7 +60,7 @@ func (od *openDirectory) admits(ctx context.Context, image events.ImageID) bool 
 	}
 	r := &od.res.replacement
 	process := nbd.Process(ctx)
-	if process == 0 && od.res.unclosed.Has(image) { // unlike r.users, that outlasts a restart
+	if od.res.unclosed.Has(image) && reconnect.MayPredateServer(process) { // unlike r.users, that outlasts a restart
 		return true
 	}
 	r.mu.Lock()

@@ -4,8 +4,11 @@ package reconnect
 
 import (
 	"errors"
+	"os"
 	"slices"
 	"syscall"
+
+	"github.com/prometheus/procfs"
 
 	"tidemark/events"
 )
@@ -26,6 +29,11 @@ type User struct {
 func (all Users) Expects(image events.ImageID, process int) bool {
 	i := all.index(image, process)
 	return i >= 0 && (process != 0 || all[i].Broken > 0)
+}
+
+// AnyBroken reports whether a client may yet reconnect.
+func (all Users) AnyBroken() bool {
+	return slices.ContainsFunc(all, func(u User) bool { return u.Broken > 0 })
 }
 
 // Begin records a new session, which takes the place of one that has broken.
@@ -71,6 +79,24 @@ func (all *Users) prune() {
 	*all = slices.DeleteFunc(*all, func(u User) bool {
 		return u.Open == 0 && (u.Broken == 0 || hasDied(u.Process))
 	})
+}
+
+// MayPredateServer reports whether a client may have used the server's previous process: it is older than the present one,
+// or its age is not known.
+func MayPredateServer(process int) bool {
+	client, clientErr := startOf(process)
+	server, serverErr := startOf(os.Getpid())
+	return clientErr != nil || serverErr != nil || client < server
+}
+
+// startOf returns when a process has started, in clock ticks since the boot.
+func startOf(process int) (uint64, error) {
+	proc, err := procfs.NewProc(process)
+	if err != nil {
+		return 0, err
+	}
+	stat, err := proc.Stat()
+	return stat.Starttime, err
 }
 
 func hasDied(process int) bool {

@@ -33,3 +33,11 @@ func TestOnlyAGuestThatHasNotLeftIsExpected(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyAnOlderProcessMayPredateTheServer(t *testing.T) {
+	for process, want := range map[int]bool{0: true, 1: true, os.Getpid(): false} {
+		if got := MayPredateServer(process); got != want {
+			t.Errorf("process %d: %v", process, got)
+		}
+	}
+}

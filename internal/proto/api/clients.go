@@ -91,8 +91,8 @@ type AttachReply struct {
 	Promotions []events.Tag `json:"promotions,omitempty"`
 	// Undisputed is set if other sites follow this primary now, and no peer has another history. Only a probe gets it.
 	Undisputed bool `json:"undisputed,omitempty"`
-	// Forced is set if this primary was promoted by force. OutdatedBy is that of [Status], unless only clients know of that
-	// site. Only a probe gets them.
+	// Forced is set if this primary was promoted by force. OutdatedBy is that of [Status].
+	// Only a probe gets them.
 	Forced     bool   `json:"forced,omitempty"`
 	OutdatedBy string `json:"outdated_by,omitempty"`
 	// Awaited is set while guests should not start on this primary. Only a probe gets it.
