@@ -294,6 +294,69 @@ func TestMigratedGuestFailsIfItsEarlierWritesAreLost(t *testing.T) {
 	}
 }
 
+func TestMigratedGuestReliesOnASourceThatBeginsToWriteLate(t *testing.T) {
+	tier.Medium(t)
+	t.Parallel()
+	for name, lost := range map[string]bool{"its gateway restarts": false, "the write is lost": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := withImage(t)
+			from, to := s.host("from", gateway.Config{}), s.host("to", gateway.Config{})
+			source := from.server().qemu()
+			guest := to.server().qemu()
+			point := s.point()
+			source.put('a').disconnect()
+			from.awaitLeft()
+			s.await("the destination learns that the source has left", func() bool { return !to.expectsAWriter() })
+			if lost {
+				s.promoteByForce(point)
+				s.back("to")
+				guest.want("!")
+			} else {
+				to.restart()
+				guest.connect().want("a")
+			}
+		})
+	}
+}
+
+func TestClearRevivesNoClientThatCameDuringTheLoss(t *testing.T) {
+	tier.Medium(t)
+	t.Parallel()
+	s, h := loseClosedWrite(t, func(*host) {})
+	guest := h.server().qemu().want("!")
+	h.restart()
+	guest.connect().want("!")
+	h.restart()
+	s.clearImage()
+	guest.connect().want("!")
+	h.server().qemu().want("a")
+}
+
+func TestReturningClientSparesImagesThatItHasNotReplayed(t *testing.T) {
+	tier.Medium(t)
+	t.Parallel()
+	s := withImage(t)
+	s.play("b create m")
+	away, writer, backup := s.host("away", gateway.Config{}), s.host("writer", gateway.Config{}), s.host("backup", gateway.Config{})
+	point := s.point()
+	other := s.connect(away.client.Exports(), "m").put(0, 'x')
+	s.promoteByForce(point)
+	s.back("writer", "backup")
+
+	guest := writer.connect().put(0, 'a')
+	reader := backup.connect()
+	point = s.point()
+	guest.put(0, 'b')
+	s.promoteByForce(point)
+	s.back("writer", "backup")
+	reader.want("b")
+
+	s.back("away")
+	other.want("x")
+	reader.want("b")
+}
+
 // expectsAWriter reports whether the newer file of the host's bindings has one that expects another client's writes.
 func (h *host) expectsAWriter() bool {
 	var newest struct {

@@ -43,9 +43,11 @@ func (i *Image) guarded(ctx context.Context) (nbd.Device, error) {
 	now := loss.Found{
 		Export: i.info.Name, Image: l.lossImage(h.Image), Snapshot: h.Snapshot, Version: opened.Version, Cleared: opened.Cleared,
 		Shared: opened.Shared, Lenient: opened.Lenient, HasWriter: opened.HasWriter, Timeline: opened.Timeline, Fence: opened.Fence,
-		Content: opened.Content, Written: l.state.Written[h.Image],
+		Content: opened.Content, Written: l.state.Written[h.Image], SnapshotUUID: opened.SnapshotUUID,
 	}
-	if h.mode >= events.Writing { // no other client can have written, and a crash may have hidden the last own write
+	// With the right to write, no other client can have written, and a crash may have hidden the last own write. A drill
+	// keeps no record of the writes of earlier links.
+	if h.mode >= events.Writing || l.state.Drill {
 		now.Written = ongoing
 	}
 	name := l.state.Directory
@@ -60,7 +62,7 @@ func (i *Image) guarded(ctx context.Context) (nbd.Device, error) {
 	return l.losses.Guard(ctx, i, now)
 }
 
-// relyOn records the content that the owner has shown for an open image. While another client writes to the image, the link
+// relyOn records the content that the owner has shown for an open image. While another client may write to it, the link
 // follows its flushes: a guest that migrates here relies on them before it has read or written anything itself.
 func (l *link) relyOn(h *hold, opened clientproto.Opened) {
 	if opened.Content != nil {
@@ -73,7 +75,7 @@ func (l *link) relyOn(h *hold, opened clientproto.Opened) {
 	}
 }
 
-// followWriter asks the owner for an image's content, until no other client writes to it or the hold has ended.
+// followWriter asks the owner for an image's content, until no other client may write to it or the hold has ended.
 func (l *link) followWriter(h *hold) {
 	for following := true; following; {
 		time.Sleep(followInterval)

@@ -2,11 +2,16 @@ package guest
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 )
+
+// newFence returns a value for [api.KeyStartedAt]. The host's name would not do, because a guest that has migrated from
+// there still knows the last value.
+func newFence(host string) string { return host + " " + rand.Text() }
 
 // fence keeps the clients of the guest's earlier runs from writing to its disks. The site saves the writes that they
 // deliver later in conflict images. A clone or a guest on a backup has new disks, and needs no fence.
@@ -24,7 +29,7 @@ func (s *starter) fence(ctx context.Context) error {
 		if image, found := s.dir.image(disk.Image); !found || image.ReadOnly {
 			continue
 		}
-		req := api.MetadataRequest{Image: disk.Image, Key: api.KeyStartedAt, Value: s.result.Host}
+		req := api.MetadataRequest{Image: disk.Image, Key: api.KeyStartedAt, Value: newFence(s.result.Host)}
 		if err := api.MetadataSet.Do(ctx, s.dir, req); err != nil {
 			return fmt.Errorf("fence %s: %w", s.dir.name.Join(disk.Image), err)
 		}

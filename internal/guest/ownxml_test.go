@@ -64,3 +64,9 @@ func TestFenceCoversTheDisksOfOwnXML(t *testing.T) {
 		t.Fatal(got, err)
 	}
 }
+
+func TestEachFenceAtOneHostDiffers(t *testing.T) {
+	if first, second := newFence("a"), newFence("a"); first == second {
+		t.Fatal(first)
+	}
+}

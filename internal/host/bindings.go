@@ -61,6 +61,7 @@ func find(d Hosted, name events.ImageName) loss.Found {
 	}
 	if snapshot, ok := image.Snapshot(name.Snapshot); ok {
 		found.Snapshot = snapshot.ID()
+		found.SnapshotUUID = snapshot.UUID()
 	}
 	return found
 }

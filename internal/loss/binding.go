@@ -1,6 +1,7 @@
 package loss
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -29,11 +30,13 @@ type Found struct {
 	Export   string
 	Image    Image
 	Snapshot events.SnapshotID // zero for the image itself
+	// SnapshotUUID tells apart snapshots that have got one id, as after a fail-over. An owner of release 0.6.0 leaves it empty.
+	SnapshotUUID string
 	// Version is the position of the image's last operation, and Cleared that of an operator's last clear.
 	Version, Cleared events.Position
 	// Shared is set if other clients may change the image at any time, and Lenient if a reader may go on with other content.
 	Shared, Lenient bool
-	// HasWriter is set if a client of another server has the right to write.
+	// HasWriter is set if a client of another server may write to the image.
 	HasWriter bool
 	// Timeline changes when the image may have gone back in time, and Fence when its guest is started at another host.
 	// Without a Fence, as from an owner of release 0.6.0, the content is not compared.
@@ -56,6 +59,12 @@ type binding struct {
 	Fence    string            `json:"fence,omitempty"`
 	Content  events.Position   `json:"content,omitzero"`
 	Wrote    bool              `json:"wrote,omitempty"`
+	// SnapshotUUID is as in [Found].
+	SnapshotUUID string `json:"snapshot_uuid,omitempty"`
+	// Overtaken is set if the client has written, and the right to write has since passed to another.
+	Overtaken bool `json:"overtaken,omitempty"`
+	// Late is set if the binding has failed only because the client came during a loss. That does not make it a user.
+	Late bool `json:"late,omitempty"`
 	// Beside is set while the client expects another's writes, as a backup does, or the destination of a live migration.
 	Beside bool   `json:"beside,omitempty"`
 	Failed string `json:"failed,omitempty"` // why the client cannot continue
@@ -75,7 +84,8 @@ func (b *binding) isOf(image Image) bool { return b.Image == image && b.Snapshot
 // expects reports whether the client has opened what is found now. A pivot moves a snapshot to another image.
 func (b *binding) expects(now Found) bool {
 	sameImage := b.Image.ID == now.Image.ID || now.Snapshot != 0
-	return b.Image.History == now.Image.History && b.Snapshot == now.Snapshot && sameImage
+	sameUUID := b.SnapshotUUID == now.SnapshotUUID || b.SnapshotUUID == "" || now.SnapshotUUID == ""
+	return b.Image.History == now.Image.History && b.Snapshot == now.Snapshot && sameUUID && sameImage
 }
 
 // outdated returns why a client that reconnects cannot continue on the image that it has left, or "" if it can.
@@ -85,13 +95,17 @@ func (b *binding) outdated(now Found) string {
 		return ""
 	case b.Fence != now.Fence:
 		return ReasonFenced
-	case now.Shared, now.Lenient && !b.Wrote:
+	case b.Shared, now.Shared, now.Lenient && !b.Wrote: // no server records its writes to a shared image
 		return ""
+	case b.Overtaken:
+		return reasonChanged
 	case now.Content == nil && b.Timeline == now.Timeline:
 		return ""
 	case now.Content == nil, *now.Content < b.Content:
 		return reasonOlder
-	case *now.Content <= max(b.Content, now.Written), b.Beside && b.Timeline == now.Timeline:
+	case *now.Content == b.Content, b.Beside && b.Timeline == now.Timeline:
+		return ""
+	case *now.Content <= now.Written && !b.Beside: // beside a writer, those writes may have followed a rollback
 		return ""
 	}
 	return reasonChanged
@@ -162,21 +176,23 @@ func (t *Tracker) bind(ctx context.Context, s *session, now Found) error {
 	b.sessions = append(b.sessions, s)
 	s.binding = b
 
+	b.SnapshotUUID = cmp.Or(now.SnapshotUUID, b.SnapshotUUID)
 	b.Shared = now.Shared
 	b.Timeline = now.Timeline
 	b.Fence = now.Fence
-	b.Beside = now.HasWriter || t.hasWriterBeside(b)
+	b.Beside = t.isBeside(b, now.HasWriter)
 	if now.Content != nil {
 		b.Content = *now.Content
 	}
 	return nil
 }
 
-// hasWriterBeside reports whether another client of this server writes to the image of b.
-func (t *Tracker) hasWriterBeside(b *binding) bool {
-	return !b.Wrote && slices.ContainsFunc(t.bindings, func(other *binding) bool {
+// isBeside reports whether the client of b expects another's writes. hasWriter is as in [Found].
+func (t *Tracker) isBeside(b *binding, hasWriter bool) bool {
+	writesHere := func(other *binding) bool {
 		return other.isOf(b.Image) && other.Wrote && other.Open > 0 && other.Client.mayRun()
-	})
+	}
+	return !b.Wrote && (hasWriter || slices.ContainsFunc(t.bindings, writesHere))
 }
 
 // unbind takes a session out of its binding. broken says that its client may reconnect.
@@ -193,7 +209,7 @@ func (t *Tracker) unbind(s *session, broken bool) {
 		b.Open--
 	}
 	if b.Open == 0 && b.Wrote {
-		t.eachOf(b.Image, func(other *binding) { other.Beside = t.hasWriterBeside(other) })
+		t.eachOf(b.Image, func(other *binding) { other.Beside = t.isBeside(other, false) })
 	}
 }
 
@@ -213,6 +229,12 @@ func (t *Tracker) overtake(image Image, writer *binding) {
 		case b == writer:
 			b.Wrote = true
 			b.Beside = false
+			b.Overtaken = false
+		case len(b.sessions) > 0 && b.Wrote && writer == nil:
+			b.Overtaken = true
+			for _, s := range b.sessions {
+				s.wrote.Store(false) // it gets the right back if the other has changed nothing, and its next write shows that
+			}
 		case len(b.sessions) > 0:
 			b.Beside = true
 		case !b.Beside && !b.Shared:
@@ -227,13 +249,13 @@ func (t *Tracker) Overtake(image Image) {
 }
 
 // Follow records that an image's connected clients rely on content that another client has written. hasWriter says whether
-// that client still has the right to write.
+// that client may still write.
 func (t *Tracker) Follow(image Image, content events.Position, hasWriter bool) {
 	t.update(func() {
 		t.eachOf(image, func(b *binding) {
 			if len(b.sessions) > 0 {
 				b.Content = max(b.Content, content)
-				b.Beside = hasWriter || t.hasWriterBeside(b)
+				b.Beside = t.isBeside(b, hasWriter)
 			}
 		})
 	})

@@ -14,7 +14,7 @@
 //
 // # A loss
 //
-// A loss is an acknowledged write that an image lacks. It fails the image's bindings, and also all new sessions, until
+// A loss is an acknowledged write that an image lacks. It fails the image's bindings, and also all new ones, until
 //
 //   - an operator has cleared the image, which the directory's journal records, or
 //   - a user of the image has been told, no session remains, and all clients that had it open at the loss are known to be gone.

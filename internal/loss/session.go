@@ -35,11 +35,20 @@ type borrowing struct {
 func (t *Tracker) Guard(ctx context.Context, device nbd.Device, now Found) (_ nbd.Device, err error) {
 	s := &session{Device: device, tracker: t, name: device.Info().Name, served: nbd.Client(ctx) != ""}
 	t.update(func() {
-		if r := t.settle(now.Image, now.Cleared); r != nil && now.Snapshot == 0 {
+		r := t.settle(now.Image, now.Cleared)
+		hasLoss := r != nil && now.Snapshot == 0
+		if hasLoss {
 			s.failure.Store(new(r.err(s.name)))
 		}
-		err = t.bind(ctx, s, now)
-		s.uses.Store(err == nil && s.binding.Failed != "")
+		if err = t.bind(ctx, s, now); err != nil {
+			return
+		}
+		b := s.binding
+		if hasLoss && b.Client.known() && b.Failed == "" { // it may be a guest from before this server kept bindings
+			b.fail(r.Reason)
+			b.Late = true
+		}
+		s.uses.Store(b.Failed != "" && !b.Late)
 	})
 	if err != nil {
 		t.log.Warn("a client is refused", "error", err) // one that reconnects shows no error

@@ -69,7 +69,9 @@ type Opened struct {
 	Timeline string `json:"timeline,omitempty"`
 	// Fence changes when the image's guest is started at another host. Only an owner of release 0.6.0 leaves it empty.
 	Fence string `json:"fence,omitempty"`
-	// HasWriter is set if the image is not shared, and another client has the right to write.
+	// SnapshotUUID identifies a snapshot, whose id a site may give again after a fail-over or a restore.
+	SnapshotUUID string `json:"snapshot_uuid,omitempty"`
+	// HasWriter is set if the image is not shared, and another client has the right to write or may take it at any time.
 	HasWriter bool `json:"has_writer,omitempty"`
 	Lenient   bool `json:"lenient,omitempty"` // as in [events.ClientPolicy]
 	// OutdatedBy is a site that has replaced this primary. The client then begins no new session.

@@ -428,21 +428,53 @@ func (cc *clientConn) answerLookup(
 	opened.Shared = h.image.Shared()
 	opened.Lenient = cc.server.table.Policy().Lenient
 	opened.Fence = host.FenceOf(h.image)
-	opened.HasWriter = h.Snapshot == 0 && !opened.Shared && cc.server.rights.hasOtherWriter(h.image, cc.id)
-	settled := !opened.HasWriter || h.activity.idleSince(h.activity.changes.Load())
+	if h.Snapshot != 0 {
+		opened.SnapshotUUID, err = cc.snapshotUUID(h.Subject)
+		return opened, toClientError(err)
+	}
+	rights := cc.server.rights
+	opened.HasWriter = !opened.Shared && h.Mode < events.Writing && rights.otherMayWrite(h, cc.id)
+	settled := !opened.HasWriter || !rights.hasOtherWriter(h.image, cc.id) || h.activity.idleSince(h.activity.changes.Load())
 	// A block device never gives up its right to write. Its lookup counts as an unflushed change, so that other clients
 	// do not take it for an idle writer and wait for it.
 	if req.Mapped && h.Mode >= events.Writing {
 		h.activity.recordChange(false)
 	}
-	if (req.Content || (req.Flushed && settled)) && h.Snapshot == 0 {
-		// The client's reads show all logged writes, but ContentVersion counts only the applied ones. So wait for those.
-		applier := cc.server.cfg.Applier
-		err = applier.AwaitApplied(ctx, applier.Marks().Logged.Position)
-		opened.Content = new(h.image.ContentVersion())
+	if req.Content || (req.Flushed && settled) {
+		asksAgain := !req.Content && opened.HasWriter
+		opened.Content, err = cc.contentOf(ctx, h, asksAgain)
 		opened.Timeline = cc.server.cfg.Store.Timeline(h.image)
 	}
 	return opened, toClientError(err)
+}
+
+func (cc *clientConn) snapshotUUID(s clienttable.Subject) (string, error) {
+	image, name, err := ops.FindSubject(cc.server.cfg.Copy, s)
+	if err != nil {
+		return "", err
+	}
+	snapshot, err := ops.FindSnapshot(image, name.Snapshot)
+	if err != nil {
+		return "", err
+	}
+	return snapshot.UUID(), nil
+}
+
+// contentOf returns the version of an image's content. The scan for it holds up the applier, so a client that asks again
+// soon gets the last result, unless a client has changed or flushed the image since.
+func (cc *clientConn) contentOf(ctx context.Context, h *handle, asksAgain bool) (*events.Position, error) {
+	steps := h.activity.steps()
+	if last := h.activity.scanned.Load(); asksAgain && last != nil && last.steps == steps {
+		return &last.content, nil
+	}
+	// The client's reads show all logged writes, but ContentVersion counts only the applied ones. So wait for those.
+	applier := cc.server.cfg.Applier
+	if err := applier.AwaitApplied(ctx, applier.Marks().Logged.Position); err != nil {
+		return nil, err
+	}
+	content := h.image.ContentVersion()
+	h.activity.scanned.Store(&scan{steps: steps, content: content})
+	return &content, nil
 }
 
 // withBody decodes the JSON body of a call, and passes it to f.

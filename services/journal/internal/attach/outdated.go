@@ -62,6 +62,31 @@ func (cc *clientConn) markOutdated(ctx context.Context, report clientproto.Recov
 	return nil
 }
 
+// replay says that a client has replayed lost writes to an image.
+type replay struct {
+	client events.ClientID
+	image  events.ImageID
+}
+
+func (cc *clientConn) recordReplay(image events.ImageID) {
+	srv := cc.server
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	srv.replays[replay{client: cc.id, image: image}] = true
+}
+
+// mayHaveReplayed reports whether the replays to an image may be this client's. The journal does not say whose they were, so
+// for those to an earlier opening, the right to write stands in.
+func (cc *clientConn) mayHaveReplayed(image events.ImageID) bool {
+	if h := cc.handle(clienttable.Subject{Image: image}); h != nil && h.Mode >= events.Writing {
+		return true
+	}
+	srv := cc.server
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	return srv.replays[replay{client: cc.id, image: image}]
+}
+
 // evictOvertaken is called when a client has replayed late. Other clients may have opened its images meanwhile, as when the
 // guest was started again elsewhere. They have found older content, and must not build on that. The caller holds the
 // operation lock.
@@ -74,7 +99,7 @@ func (cc *clientConn) evictOvertaken(ctx context.Context) error {
 	here := srv.history()
 	for id, replayed := range srv.table.All().Replayed {
 		image, ok := srv.cfg.Store.Image(id)
-		if !ok || replayed <= gap || image.Shared() || image.ContentVersion() <= gap {
+		if !ok || replayed <= gap || !cc.mayHaveReplayed(id) || image.Shared() || image.ContentVersion() <= gap {
 			continue
 		}
 		why := fmt.Sprintf("lost writes to image %s were replayed after it had opened the image", image.Name())

@@ -69,11 +69,22 @@ func (r *rights) otherWriters(image *store.Image, self events.ClientID) []client
 	return slices.DeleteFunc(all, func(h clienttable.ClientHold) bool { return h.Client == self })
 }
 
-// hasOtherWriter reports whether another client, or one of the node's NBD server, may write to an image.
+// hasOtherWriter reports whether another client, or one of the node's NBD server, has the right to write to an image.
 func (r *rights) hasOtherWriter(image *store.Image, self events.ClientID) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.otherWriters(image, self)) > 0 || len(r.direct[image.ID()]) > 0
+}
+
+// otherMayWrite reports whether anyone but the client self has the image of its handle open for writing. The source of a
+// live migration may not have needed the right yet.
+func (r *rights) otherMayWrite(own *handle, self events.ClientID) bool {
+	holds := r.table.Holds(func(h clienttable.Hold) bool { return h.Image == own.Image && h.Mode >= events.Reserving })
+	sessions := r.sessions.Count(func(k ops.SessionKey) bool { return k.Writes(own.Image) })
+	if own.Mode >= events.Reserving {
+		sessions--
+	}
+	return sessions > 0 || slices.ContainsFunc(holds, func(h clienttable.ClientHold) bool { return h.Client != self })
 }
 
 // errTaken returns the error for an image that has another writer: the first of rivals, or else the node's NBD clients.
@@ -131,7 +142,18 @@ func (r *rights) endGrant() {
 type activity struct {
 	changes atomic.Uint64
 	flushed atomic.Uint64 // how many of the changes are flushed
+	flushes atomic.Uint64
+	scanned atomic.Pointer[scan] // the last; see [clientConn.contentOf]
 }
+
+// scan is the version of an image's content after a number of [activity.steps].
+type scan struct {
+	steps   uint64
+	content events.Position
+}
+
+// steps counts the changes and the flushes. A change is counted before it is logged, so only its flush shows that it is.
+func (a *activity) steps() uint64 { return a.changes.Load() + a.flushes.Load() }
 
 // recordChange counts a change. A FUA write also flushes all earlier changes, because the journal is synced in order.
 func (a *activity) recordChange(fua bool) {
@@ -141,7 +163,10 @@ func (a *activity) recordChange(fua bool) {
 	}
 }
 
-func (a *activity) recordFlush() { a.flushed.Store(a.changes.Load()) }
+func (a *activity) recordFlush() {
+	a.flushes.Add(1)
+	a.flushed.Store(a.changes.Load())
+}
 
 // idleSince reports whether the count of changes is still the given one, and all are flushed.
 func (a *activity) idleSince(changes uint64) bool {

@@ -53,6 +53,7 @@ type Server struct {
 
 	mu      sync.Mutex
 	conns   map[events.ClientID]*clientConn // each client's latest connection, even if it has ended
+	replays map[replay]bool                 // those of this opening
 	closed  bool
 	running sync.WaitGroup
 }
@@ -100,6 +101,7 @@ func NewServer(cfg Config) *Server {
 		started:   time.Now(),
 		lockSlots: make(chan struct{}, lockWaitersMax),
 		conns:     map[events.ClientID]*clientConn{},
+		replays:   map[replay]bool{},
 	}
 	srv.rights = &rights{
 		clients:     srv,

@@ -123,6 +123,9 @@ func (cc *clientConn) submit(ctx context.Context, image *store.Image, e events.E
 	if err := checkRange(&c); err != nil {
 		return err
 	}
+	if e.Version != 0 {
+		cc.recordReplay(image.ID())
+	}
 	p.first, _ = store.Objects(c.Offset, c.Length, image.ObjectSize())
 
 	w := cc.server.cfg.Writer
