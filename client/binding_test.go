@@ -349,7 +349,9 @@ func TestReturningClientSparesImagesThatItHasNotReplayed(t *testing.T) {
 	point = s.point()
 	guest.put(0, 'b')
 	s.promoteByForce(point)
-	s.back("writer", "backup")
+	s.back("writer")
+	guest.want("b") // the window may be over before it is back
+	s.back("backup")
 	reader.want("b")
 
 	s.back("away")
