@@ -29,9 +29,9 @@ func (c *Checker) changesOf(cmd *command) (changes []change) {
 	switch {
 	case cmd.is("image create"):
 		add(second, model.Content{})
-	case cmd.is("image import"):
+	case cmd.is("image import") && c.exports[second] != nil:
 		add(cmd.word(3), c.exports[second]...)
-	case cmd.is("image rename"):
+	case c.renamesKnownImage(cmd):
 		from, to := c.renamed(cmd)
 		add(to.name, existing(from.during(moment{{From: cmd.began}}))...)
 		add(from.name, model.Absent())

@@ -8,6 +8,11 @@ import (
 	"tidemark/e2e/sim/model"
 )
 
+// renamesKnownImage leaves out the images whose content the model does not know, such as conflict images.
+func (c *Checker) renamesKnownImage(cmd *command) bool {
+	return cmd.is("image rename") && len(c.imagesIn(cmd.word(2))) > 0
+}
+
 // renamed returns the two names of `image rename`.
 func (c *Checker) renamed(cmd *command) (from, to *image) {
 	from = c.image(cmd.word(2))
@@ -17,7 +22,7 @@ func (c *Checker) renamed(cmd *command) (from, to *image) {
 // expectRename lets an image take its snapshots and its running guest along to its new name. That guest must go on reading
 // its own disk, whichever image gets the old name.
 func (c *Checker) expectRename(cmd *command) func() {
-	if !cmd.is("image rename") {
+	if !c.renamesKnownImage(cmd) {
 		return nil
 	}
 	from, to := c.renamed(cmd)
