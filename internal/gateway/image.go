@@ -636,6 +636,8 @@ func (e exports) Open(ctx context.Context, export string) (nbd.Device, error) {
 		_ = image.Close(ctx) // it has not written
 		return nil, err
 	}
-	image.beginUse()
+	if nbd.Client(ctx) != "" { // only such a client reconnects
+		image.beginUse()
+	}
 	return image.guarded(ctx)
 }

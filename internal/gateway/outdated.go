@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/nbd"
+	"tidemark/internal/nbd/reconnect"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/hints"
 )
@@ -242,7 +243,7 @@ func (l *link) restoreUsers() {
 	}
 	l.state.Users.BreakAll()
 	l.state.Boot = l.boot
-	if l.state.Users.AnyBroken() { // a guest that has only read has no reservation to keep the link
+	if l.awaitsReaders() {
 		l.users++
 		l.usersAwaited = time.Now()
 	}
@@ -253,13 +254,18 @@ func (l *link) restoreUsers() {
 	l.successorSeen = time.Now()
 }
 
+// awaitsReaders reports whether a guest may yet reconnect that has only read, and so has no reservation to keep the link.
+func (l *link) awaitsReaders() bool {
+	return slices.ContainsFunc(l.state.Users, func(u reconnect.User) bool { return u.Broken > 0 && l.reserved[u.Image] == nil })
+}
+
 // expireUsers ends the wait for the users of the previous process, once they are back or have had a reservation's time.
 func (l *link) expireUsers(now time.Time) {
 	switch {
 	case l.usersAwaited.IsZero():
 	case l.stage != serving:
 		l.usersAwaited = now
-	case !l.state.Users.AnyBroken() || now.Sub(l.usersAwaited) > l.timeout:
+	case !l.awaitsReaders() || now.Sub(l.usersAwaited) > l.timeout:
 		l.usersAwaited = time.Time{}
 		l.users--
 		l.pump()

@@ -31,11 +31,6 @@ func (all Users) Expects(image events.ImageID, process int) bool {
 	return i >= 0 && (process != 0 || all[i].Broken > 0)
 }
 
-// AnyBroken reports whether a client may yet reconnect.
-func (all Users) AnyBroken() bool {
-	return slices.ContainsFunc(all, func(u User) bool { return u.Broken > 0 })
-}
-
 // Begin records a new session, which takes the place of one that has broken.
 func (all *Users) Begin(image events.ImageID, process int) {
 	all.change(image, process, func(u *User) {
