@@ -147,7 +147,7 @@ func (l *link) noteSilence(site int) {
 }
 
 // recheckSuccessor asks the sites whether the known successor has given up. Running guests open no session that would, and
-// after the successor's next outage nobody could tell any more.
+// after the successor's next outage the link could no longer tell.
 func (l *link) recheckSuccessor(ctx context.Context) {
 	all := l.lookAround(ctx, time.Now())
 	l.mu.Lock()
@@ -219,7 +219,8 @@ func (l *link) stayWithGuests(all []candidate) {
 	if !hasGuests || own < 0 {
 		return
 	}
-	if promoted, found := l.successorIn(all); found {
+	// A primary that has started again since was lost meanwhile. Its guests follow the successor, as if they had never waited.
+	if promoted, found := l.successorIn(all); found && all[own].state.Claim == l.state.Claim {
 		l.successor = promoted // [link.noteSite] stores it
 	}
 	if cmp.Or(all[own].outdatedBy, l.knownSuccessor()) == "" {
