@@ -119,7 +119,10 @@ func (c hosted) lead(ctx context.Context, primary bool) {
 		following.Go(func() { c.scrubs.FollowSources(ctx, c.Store.Integrity(), repairedAt) })
 	}
 
-	following.Go(func() { c.share(ctx) })
+	// Few directories ever know of a difference, and the others need no goroutine for it.
+	stop := c.scrubs.Known.whenAny(func() { following.Go(func() { c.share(ctx) }) })
+	defer stop()
+	following.Go(func() { c.shareOnce(ctx) }) // a standby may know more
 
 	own := c.scrubbed()
 	own.Compare = func(ctx context.Context, o compare.Options) (compare.Result, error) {

@@ -147,7 +147,8 @@ type Known struct {
 	mu     sync.Mutex
 	now    knowledge
 	loaded bool
-	stored bool // the file has existed
+	stored bool   // the file has existed
+	notify func() // see [Known.whenAny]
 }
 
 // read returns the file's content. missing is set if there is no such file.
@@ -206,12 +207,30 @@ func (k *Known) change(f func(knowledge) knowledge) knowledge {
 	before := k.now
 	after := f(before)
 	k.now = after
+	if k.notify != nil && !after.equal(knowledge{}) {
+		k.notify()
+	}
 	k.mu.Unlock()
 	if !after.equal(before) {
 		k.changed.Notify()
 	}
 	k.save()
 	return after
+}
+
+// whenAny calls f, which must not block, once anything is known, unless stop is called first.
+func (k *Known) whenAny(f func()) (stop func()) {
+	set := func(f func()) {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		k.notify = f
+	}
+	once := sync.OnceFunc(f)
+	set(once)
+	if !k.get().equal(knowledge{}) {
+		once()
+	}
+	return func() { set(nil) }
 }
 
 // save writes the file unless it is up to date, and reports whether it is now.
