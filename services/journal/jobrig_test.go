@@ -279,13 +279,19 @@ func (r *jobRig) told(want ...events.Lifecycle) {
 // guest connects to an export over NBD.
 func (r *jobRig) guest(name string) *nbdclient.Conn {
 	r.t.Helper()
-	listener, err := new(net.ListenConfig).Listen(r.t.Context(), "tcp", "127.0.0.1:0")
-	wantNil(r.t, err)
-	server := nbd.New(nbd.Config{Exports: r.s.Exports(), Log: r.at.Log})
-	sitetest.Run(r.t, func(ctx context.Context) error { return server.Serve(ctx, listener) })
-	conn, err := nbdclient.Dial(r.t.Context(), "tcp", listener.Addr().String(), "vms/prod/"+name)
-	wantNil(r.t, err)
-	r.t.Cleanup(func() { _ = conn.Close(context.Background()) })
+	return dialExport(r.t, r.at, r.s.Exports(), name)
+}
+
+// dialExport serves some exports, and connects to one as a client that never reconnects.
+func dialExport(t *testing.T, at *sitetest.Site, exports nbd.Exports, name string) *nbdclient.Conn {
+	t.Helper()
+	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	wantNil(t, err)
+	server := nbd.New(nbd.Config{Exports: exports, Log: at.Log})
+	sitetest.Run(t, func(ctx context.Context) error { return server.Serve(ctx, listener) })
+	conn, err := nbdclient.Dial(t.Context(), "tcp", listener.Addr().String(), "vms/prod/"+name)
+	wantNil(t, err)
+	t.Cleanup(func() { _ = conn.Close(context.Background()) })
 	return conn
 }
 

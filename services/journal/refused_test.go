@@ -41,12 +41,14 @@ func TestEvictionFromOneImageIsInTheStatus(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 1<<20)
 	create(t, d, "disk1", 1<<20)
-	guests, exports := guestsOf(t, at, d, false, "disk0", "disk1")
+	_, exports := guestsOf(t, at, d, false, "disk1")
+	guest := dialExport(t, at, exports, "disk0")
+	wantNil(t, guest.WriteAt(t.Context(), pattern(1, 4096), 0, true))
 	must(t, at, d, api.ClientEvict, api.ClientRequest{Client: d.opened.clientServer.List()[0].ID.String()})
-	if <-later(t, guests[0], pattern(2, 4096), 0, true) == nil {
+	if guest.WriteAt(t.Context(), pattern(2, 4096), 0, true) == nil {
 		t.Fatal("an evicted guest has written")
 	}
-	_ = guests[0].Close(t.Context()) // it repeats the error
+	_ = guest.Close(t.Context()) // the connection ends either way
 	again, err := exports.Open(t.Context(), "vms/prod/disk0")
 	wantNil(t, err)
 	write(t, again, pattern(3, 4096), 0, true)
