@@ -67,6 +67,7 @@ func (i *Image) guarded(ctx context.Context) (nbd.Device, error) {
 func (l *link) relyOn(h *hold, opened clientproto.Opened) {
 	if opened.Content != nil {
 		h.content = *opened.Content
+		h.hasContent = true
 		l.state.Seen = max(l.state.Seen, h.content)
 	}
 	if opened.HasWriter && !h.following {

@@ -299,8 +299,9 @@ type hold struct {
 	seen      map[uint64]events.Position // the newest version read, by object
 	// content is the version that a gateway's sessions rely on, even if they have not read it. While following is set, it
 	// follows another client's writes.
-	content   events.Position
-	following bool
+	content    events.Position
+	hasContent bool // content is known
+	following  bool
 }
 
 // unlock releases the lock, and then runs the callbacks of the answered waiters.

@@ -320,7 +320,7 @@ func (l *link) queueRecovered() {
 	for _, h := range holds {
 		recovery.Open = append(recovery.Open, h.Subject)
 		// A hold that a restart has restored knows no content, and the link's own writes do not advance it.
-		isExact := h.content != 0 && h.content >= l.state.Written[h.Image]
+		isExact := h.hasContent && h.content >= l.state.Written[h.Image]
 		if l.common != 0 && (h.content > l.common || (isExact && l.losses != nil)) {
 			recovery.Content[h.Image] = h.content
 		}
