@@ -119,7 +119,7 @@ func (c *cli) checkCopy(ctx context.Context, s *admin.Client, name events.Direct
 		return nil, err
 	}
 	if err != nil || d.Role == events.Master {
-		return nil, nil //nolint:nilerr // the promotion reports the error
+		return nil, nil // the promotion reports the error
 	}
 	status, err := api.DirectoryStatus.Call(ctx, host(d), api.Nothing{}) // heldBackLoss assumes the worst without it
 	switch text := overview.DifferenceText(&status); {
