@@ -220,19 +220,21 @@ func evictCommand(c *host.Copy, h clienttable.ClientHold) prose.Text {
 	return hints.Command("client", "evict", c.Dir.Name.String(), h.Client.String())
 }
 
-// WrapWithDirectory prefixes an error with the name of its directory, and returns nil for nil. It keeps an explicit
+// WrapWithDirectory makes a directory the subject of an error, and returns nil for nil. It keeps an explicit
 // code. Otherwise the code is NotFound for [store.ErrNotFound], and that of [fault.CodeOf] for any other error.
 func WrapWithDirectory(name events.DirectoryName, err error) error {
+	if err == nil {
+		return nil
+	}
+	subject := prose.Subject(name.String())
 	var coded *fault.Error
 	switch {
-	case err == nil:
-		return nil
 	case errors.As(err, &coded):
-		return fault.New(coded.Code, "%s: %w", name, err)
+		return fault.New(coded.Code, "%s%w", subject, err)
 	case errors.Is(err, store.ErrNotFound):
-		return fault.New(fault.NotFound, "%s: %w", name, err)
+		return fault.New(fault.NotFound, "%s%w", subject, err)
 	}
-	return fault.New(fault.CodeOf(err), "%s: %w", name, err)
+	return fault.New(fault.CodeOf(err), "%s%w", subject, err)
 }
 
 // SessionKey identifies what a session has open, and for which client.
