@@ -2,9 +2,11 @@ package scrub
 
 import (
 	"encoding/json"
+	"log/slog"
 	"testing"
 	"time"
 
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/feature/scrub/compare"
 )
 
@@ -73,5 +75,25 @@ func TestVerificationEndsNoDifferenceThatItLeavesOut(t *testing.T) {
 		if got := known.after(v, time.Unix(2, 0)); [2]bool{len(got.differences()) > 0, got.Mismatches > 0} != want {
 			t.Errorf("%+v leaves %+v", v, got)
 		}
+	}
+}
+
+func TestSharingBeginsWithTheFirstDifference(t *testing.T) {
+	k := New(Config{FS: vfs.OS(), Folder: t.TempDir(), Log: slog.New(slog.DiscardHandler)}).Known
+	differ := func(n uint64) {
+		k.change(func(before knowledge) knowledge { return before.verified(n, 4096, time.Now()) })
+	}
+	var stopped, waiting, late int
+	k.whenAny(func() { stopped++ })()
+	stop := k.whenAny(func() { waiting++ })
+	if waiting != 0 {
+		t.Error("sharing begins while nothing is known")
+	}
+	differ(1)
+	differ(2)
+	stop()
+	k.whenAny(func() { late++ })()
+	if stopped != 0 || waiting != 1 || late != 1 {
+		t.Errorf("it begins %d times after a stop, %d times for two changes, and %d times for what was known", stopped, waiting, late)
 	}
 }
