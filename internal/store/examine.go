@@ -24,8 +24,9 @@ type examination struct {
 
 	wanted   BlockSet // the blocks whose data are read; of the others, only the checksums are
 	keepData bool
-	cached   bool // read through the page cache, instead of from the disk
-	protect  bool // see [OfferOptions]
+	kept     []byte // holds the data of the results
+	cached   bool   // read through the page cache, instead of from the disk
+	protect  bool   // see [OfferOptions]
 
 	results []examined // ascending
 }
@@ -193,7 +194,11 @@ func (e *examination) readSpan(from, to uint64, buffer []byte) error {
 func (e *examination) compare(r *examined, data []byte) {
 	r.actual = ChecksumOf(e.layer.blockNumber(e.index, r.block), data)
 	if e.keepData {
-		r.data = slices.Clone(data)
+		if e.kept == nil { // one allocation for all blocks
+			e.kept = make([]byte, 0, e.wanted.Count()*BlockSize)
+		}
+		e.kept = append(e.kept, data...)
+		r.data = slices.Clip(e.kept[len(e.kept)-len(data):])
 	}
 	if r.unreadable() { // its checksum could not be read, so it stays bad
 		return

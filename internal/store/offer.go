@@ -323,7 +323,13 @@ func (d *draft) results() []located {
 // offer returns the offer, once its blocks are examined.
 func (d *draft) offer() Offer {
 	out := d.head
-	for _, r := range d.results() {
+	results := d.results()
+	bytes := 0
+	for _, r := range results {
+		bytes += len(r.data)
+	}
+	out.Data = slices.Grow(out.Data, bytes)
+	for _, r := range results {
 		b := OfferedBlock{Block: r.block, State: r.state, Sum: r.stored, Data: r.data}
 		if r.state == BlockUnproven {
 			b.Sum = r.actual

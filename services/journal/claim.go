@@ -148,7 +148,10 @@ func (od *openDirectory) claimTag(ctx context.Context, reason events.TagReason) 
 		return err
 	}
 	od.front.Begin()
-	_, err = od.logClaim(ctx, tag, reason, func(mark events.Mark) { od.writer = od.newWriter(mark) })
+	_, err = od.logClaim(ctx, tag, reason, func(mark events.Mark) {
+		od.writer = od.newWriter(mark)
+		od.writing.Store(od.writer)
+	})
 	return err
 }
 

@@ -198,3 +198,34 @@ func TestAnsweredWritePassesTheLimit(t *testing.T) {
 		t.Errorf("the copy names ring %d after it was closed: %v", number, err)
 	}
 }
+
+// TestSteadyWritesShareMessages also has space refused now and then, so that a piece becomes a message of its own.
+func TestSteadyWritesShareMessages(t *testing.T) {
+	t.Parallel()
+	sitetest.OnDisk(t)
+	at := sitetest.Start(t, "east")
+	withSpace(t, at, &fickleSpace{guardedSpace: func() error { return nil }}, nil)
+	s, stop := with(t, at, func(deps *Deps) { deps.FrontLog, deps.Rings = frontlog.Answers, at.Server.Rings() })
+	d := acquire(t, s)
+	create(t, d, "disk0", 1<<20)
+	dev := open(t, s, "vms/prod/disk0")
+	want := make([]byte, 16*512)
+	for n, joined := uint64(0), uint64(0); joined < 20; n++ {
+		offset := n % 16 * 512
+		copy(want[offset:], pattern(n, 512))
+		write(t, dev, want[offset:][:512], offset, false)
+		if !bytes.Equal(read(t, dev, 0, len(want)), want) {
+			t.Fatalf("write %d is not read back", n)
+		}
+		counts, _ := d.opened.front.Counts()
+		joined = counts.Joined
+	}
+	must(t, at, d, api.SnapCreate, api.SnapRequest{Image: "disk0", Snapshot: "s"})
+	stop()
+
+	s, _ = with(t, at, func(deps *Deps) { deps.Node.Data = sitetest.Folder(t) }) // it has nothing but the journal
+	acquire(t, s)
+	if !bytes.Equal(read(t, open(t, s, "vms/prod/disk0@s"), 0, len(want)), want) {
+		t.Error("the snapshot in the journal lacks an answered write")
+	}
+}

@@ -41,6 +41,7 @@ type openDirectory struct {
 	res               *dirResources
 	state             stateTracker
 	writer            *writer.Writer
+	writing           atomic.Pointer[writer.Writer] // writer, for goroutines that run before the first claim
 	front             *frontLog
 	operations        *ops.Runner
 	local             *localImages
@@ -118,6 +119,7 @@ func (d *directory) open(ctx context.Context, reason events.TagReason) (_ *openD
 		od.syncMirror.Applied(m)
 		od.writer.Applied(m)
 	})
+	cfg.FinishLogged = func() { od.writing.Load().FinishLogged() }
 	cfg.OnCommit = od.onCheckpoint
 	cfg.Urgency = applier.NewUrgency()
 	cfg.Sync = func(ctx context.Context, sequence uint64) error { return od.front.Sync(ctx, sequence) }

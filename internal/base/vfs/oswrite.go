@@ -3,6 +3,7 @@ package vfs
 import (
 	"errors"
 	"fmt"
+	"os"
 
 	"golang.org/x/sys/unix"
 )
@@ -104,6 +105,9 @@ func (f osFile) writeRest(pieces [][]byte, off int64, n int) error {
 func (f osFile) StartWriteback(off, length int64) {
 	_ = f.syncRange(off, length, unix.SYNC_FILE_RANGE_WRITE)
 }
+
+// StartWriteback is [File.StartWriteback] for all of a file that was not opened through an [FS].
+func StartWriteback(f *os.File) { osFile{File: f}.StartWriteback(0, 0) }
 
 // AwaitWriteback waits for the running writeback of a range. If the system does not support sync_file_range for the
 // file, AwaitWriteback returns nil, and the next Sync does all the writing.

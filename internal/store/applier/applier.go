@@ -57,6 +57,9 @@ type Config struct {
 	// Sync makes the log safe up to a sequence. If it is nil, the applier syncs Log, which must then already have every
 	// message that was passed to [Applier.Logged].
 	Sync func(ctx context.Context, sequence uint64) error
+	// FinishLogged is called without a lock before the end of the log is looked at. It passes the entries that are so far only
+	// staged to [Applier.LoggedStaged]. It may be nil.
+	FinishLogged func()
 	// Stage makes logged writes visible to readers at once. An owner sets it, because its clients must see acknowledged
 	// writes. A follower shows only applied writes. Messages replayed after a restart are not staged either, so wait for
 	// [Applier.Drain] before serving reads.
@@ -116,7 +119,7 @@ type Applier struct {
 	trimmer  trimmer
 	// trimRequested is set while a writer waits for space in the log.
 	trimRequested atomic.Bool
-	// unstaged holds the batches of an incomplete run at the log's end, which readers do not see yet. Only Logged uses it.
+	// unstaged holds the batches of an incomplete run at the log's end, which readers do not see yet. Only Stage uses it.
 	unstaged []*events.Batch
 
 	mu    sync.Mutex
@@ -289,8 +292,13 @@ func (a *Applier) RunWhile(ctx context.Context, f func(context.Context) error) e
 // it is due. Calls must not be concurrent.
 func (a *Applier) Logged(m events.JournalMessage, seq uint64, bytes int) {
 	if a.cfg.Stage {
-		a.stage(m)
+		a.Stage(m)
 	}
+	a.LoggedStaged(m, seq, bytes)
+}
+
+// LoggedStaged is [Applier.Logged] for a message whose entries were passed to [Applier.Stage] already.
+func (a *Applier) LoggedStaged(m events.JournalMessage, seq uint64, bytes int) {
 	a.account.Wrote(bytes)
 	files := a.fileOverhead(m)
 	a.mu.Lock()
@@ -318,10 +326,10 @@ func (a *Applier) Logged(m events.JournalMessage, seq uint64, bytes int) {
 	}
 }
 
-// stage makes a logged message visible to the store's readers before it is applied. A run that spans several messages
+// Stage makes a logged message visible to the store's readers before it is applied. A run that spans several messages
 // is staged only when its last message arrives, and a run that another message interrupts is never staged. Replayed
 // messages are not staged, because there are no readers before they are applied.
-func (a *Applier) stage(m events.JournalMessage) {
+func (a *Applier) Stage(m events.JournalMessage) {
 	batch, isBatch := m.(*events.Batch)
 	if n := len(a.unstaged); n > 0 && !continuesRun(a.unstaged[n-1], m) {
 		a.unstaged = nil
@@ -343,8 +351,15 @@ func (a *Applier) stage(m events.JournalMessage) {
 	}
 }
 
+func (a *Applier) finishLogged() {
+	if a.cfg.FinishLogged != nil {
+		a.cfg.FinishLogged()
+	}
+}
+
 // LastSequence returns the log sequence of the last message passed to Logged.
 func (a *Applier) LastSequence() uint64 {
+	a.finishLogged()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.lastSeq
@@ -352,9 +367,17 @@ func (a *Applier) LastSequence() uint64 {
 
 // Marks returns how far the directory's messages have been logged, synced, applied and included in a checkpoint.
 func (a *Applier) Marks() Marks {
+	a.finishLogged()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.marks
+}
+
+// Safe returns the position of the mark Safe. Unlike [Applier.Marks], it lets the newest message go on growing.
+func (a *Applier) Safe() events.Position {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.marks.Safe.Position
 }
 
 // Changed returns a channel that is closed when a mark other than Logged moves, the log is trimmed or the applier fails.
@@ -375,6 +398,7 @@ func (a *Applier) changedChan() <-chan struct{} {
 // WhenSafe requests a sync of the log, and calls done with nil once every message logged so far is safe, which means
 // durable. If the applier fails first, done receives that failure. WhenSafe may call done before it returns.
 func (a *Applier) WhenSafe(done func(error)) {
+	a.finishLogged()
 	a.mu.Lock()
 	if a.safeSeq >= a.lastSeq { // all is durable, so done gets nil even if the applier has failed
 		a.mu.Unlock()
@@ -407,7 +431,10 @@ func (a *Applier) Sync(ctx context.Context) error {
 
 // Drain returns when everything logged so far is safe and applied. It makes delayed messages due at once. It does not
 // wait for an incomplete run at the log's end, because only the next message decides whether that is void.
-func (a *Applier) Drain(ctx context.Context) error { return a.drain(ctx, a.makeAllDue()) }
+func (a *Applier) Drain(ctx context.Context) error {
+	a.finishLogged()
+	return a.drain(ctx, a.makeAllDue())
+}
 
 // AwaitReplayed returns when every message that may have been applied before the store was opened has been reapplied.
 // It does not wait for later delayed messages. Call it after [Applier.Replay] has returned.
@@ -437,6 +464,7 @@ func (a *Applier) drained(seq uint64) bool {
 // AwaitApplied returns when everything up to a position is applied. The position need not be logged yet. Only messages
 // that are durable in the log are applied, so AwaitApplied requests a sync of the log if necessary.
 func (a *Applier) AwaitApplied(ctx context.Context, position events.Position) error {
+	a.finishLogged()
 	return a.wait(ctx, func() bool {
 		if a.marks.Safe.Position < position {
 			a.wantedSeq = a.lastSeq

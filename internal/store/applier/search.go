@@ -42,7 +42,7 @@ func (t *trimmer) search(
 		if from == nearEnd {
 			seq = end - 1 - distance
 		}
-		mark, err := t.markAt(ctx, seq)
+		mark, _, err := t.probe(ctx, seq)
 		if err != nil {
 			return place{}, err
 		}
@@ -219,6 +219,19 @@ func (t *trimmer) messageAt(ctx context.Context, seq uint64) (events.JournalMess
 		return nil, fmt.Errorf("message %d: %w", seq, err)
 	}
 	return message, nil
+}
+
+// probe returns the mark at which a message ends, and its size, at the cost and with the limits of [bus.Log.Probe].
+func (t *trimmer) probe(ctx context.Context, seq uint64) (_ events.Mark, bytes int, _ error) {
+	data, err := t.log.Probe(ctx, seq)
+	if err != nil {
+		return events.Mark{}, 0, err
+	}
+	message, err := events.DecodeJournal(data)
+	if err != nil {
+		return events.Mark{}, 0, fmt.Errorf("message %d: %w", seq, err)
+	}
+	return message.Ends(), len(data), nil
 }
 
 func (t *trimmer) markAt(ctx context.Context, seq uint64) (events.Mark, error) {

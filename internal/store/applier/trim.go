@@ -3,7 +3,6 @@ package applier
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math"
 	"slices"
 	"sync"
@@ -279,7 +278,7 @@ func (t *trimmer) historyEnd(ctx context.Context, state bus.State, unneeded func
 	known := min(max(state.First, t.log.KeptBelow()), state.Last+1) // the messages before it are history already
 	end, err := t.search(ctx, known, state.Last+1, nearEnd, unneeded)
 	if err == nil && end.seq == known && known > state.First { // the message before it was outside the search
-		end.previous, err = t.markAt(ctx, known-1)
+		end.previous, _, err = t.probe(ctx, known-1)
 	}
 	return end, err
 }
@@ -296,16 +295,12 @@ type sizeEstimator struct {
 // the estimator needs the average overhead of a message. That follows from the log's total size and the marks of its
 // first and last messages.
 func (t *trimmer) newEstimator(ctx context.Context, state bus.State) (sizeEstimator, error) {
-	m, err := t.log.Get(ctx, state.First)
+	first, firstBytes, err := t.probe(ctx, state.First)
 	if err != nil {
 		return sizeEstimator{}, err
 	}
-	first, err := events.DecodeJournal(m.Data)
-	if err != nil {
-		return sizeEstimator{}, fmt.Errorf("message %d: %w", state.First, err)
-	}
-	last, err := t.markAt(ctx, state.Last)
-	content := uint64(len(m.Data)) + last.Bytes - first.Ends().Bytes // the first message, and the entries after it
+	last, _, err := t.probe(ctx, state.Last)
+	content := uint64(firstBytes) + last.Bytes - first.Bytes // the first message, and the entries after it
 	overhead := state.Bytes - min(state.Bytes, content)
 	messages := state.Last + 1 - state.First
 	return sizeEstimator{state: state, last: last, overhead: float64(overhead) / float64(messages)}, err

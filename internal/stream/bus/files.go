@@ -1,6 +1,8 @@
 package bus
 
 import (
+	"context"
+
 	"tidemark/events"
 	"tidemark/internal/stream/natsd/jsfile"
 )
@@ -53,6 +55,21 @@ func (f *Files) Read(sequence uint64) (events.JournalMessage, []byte, bool) {
 	}
 	m, err := events.DecodeJournal(data)
 	return m, data, err == nil
+}
+
+// Probe returns the data of a message, for a search that looks at a few. It prefers the server's files, because the server loads a
+// whole block for each message, and keeps it in memory. So it may still return a message that has just been trimmed.
+func (l *Log) Probe(ctx context.Context, sequence uint64) ([]byte, error) {
+	if l.HasOwnFiles() {
+		if files := l.Files(sequence); files != nil {
+			defer files.Close()
+			if _, data, ok := files.Read(sequence); ok {
+				return data, nil
+			}
+		}
+	}
+	m, err := l.Get(ctx, sequence)
+	return m.Data, err
 }
 
 // FirstOfBlock finds the server's block file that holds a sequence. It returns the sequence of the first message in

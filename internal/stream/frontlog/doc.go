@@ -9,7 +9,10 @@
 //	journalFirst  append, frame, answer   while clients flush
 //	frameFirst    frame, answer, append   in the mode [Answers], while clients wait for single writes
 //
-// route.go makes the choice. A message is flushed when it survives power loss: the ring is synced past it, and the
+// route.go makes the choice. On the route frameFirst, a stream of single writes is framed and answered in pieces, which reach the
+// journal as one message (pieces.go).
+//
+// A message is flushed when it survives power loss: the ring is synced past it, and the
 // journal past all earlier messages that bypassed the ring. Safe still means synced in the journal. Only safe messages
 // are applied, and reported to followers.
 //

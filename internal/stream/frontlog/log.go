@@ -42,6 +42,8 @@ type Log struct {
 	cfg Config
 	// framing is held while a frame is written and queued. It is taken before mu.
 	framing sync.Mutex
+	// ringSync is held while the ring is synced. It is taken before mu.
+	ringSync sync.Mutex
 	// flushing counts the goroutines that sync the ring.
 	flushing sync.WaitGroup
 
@@ -56,10 +58,13 @@ type Log struct {
 	// waiters are the flushes that the next sync of the ring answers. syncing is set while a goroutine serves them.
 	waiters []func(error)
 	syncing bool
+	syncErr error // of the first sync of the ring that has failed
 	// queue holds the messages that were answered and are not in the journal, oldest first. stuck is the last error in
 	// appending the first of them.
 	queue []message
 	stuck error
+	// unfinished follows the queue.
+	unfinished unfinished
 	// failure is why the queued messages will never reach the journal; closeErr is why the ring could not be closed so
 	// far.
 	failure, closeErr error
@@ -68,10 +73,10 @@ type Log struct {
 	wake    chan struct{} // wakes the ring's goroutine
 }
 
-// Counts are the statistics of a front log: frames written, those of them answered before the journal had them, and
-// flushes that the ring answered.
+// Counts are the statistics of a front log: frames written, those of them answered before the journal had them, flushes
+// that the ring answered, and messages that were joined from pieces.
 type Counts struct {
-	Frames, Early, Flushes uint64
+	Frames, Early, Flushes, Joined uint64
 }
 
 // New returns a closed front log: all messages bypass it until [Log.Begin].
@@ -91,7 +96,7 @@ func (l *Log) Counts() (_ Counts, inUse bool) {
 // Calls must not be concurrent. To keep the order of messages, a caller that appends to the journal directly must call
 // [Log.Drain] first.
 func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint64, entries int) (uint64, error) {
-	m := message{subject, data, last + 1}
+	m := message{subject: subject, data: data, sequence: last + 1}
 	// There are three routes. frameFirst writes to the ring and returns before the journal has the message. journalFirst
 	// appends to the journal, and then writes to the ring. bypass uses only the journal. entries serves only this choice:
 	// many entries in one message show a deep client queue, which gains nothing from an early return.
@@ -111,8 +116,8 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 	}
 	sequence, err := l.cfg.Journal.Append(ctx, subject, data, last)
 	if err == nil && route == journalFirst {
-		// The copy in the ring lets a later flush sync only the ring. False says that the journal has the message already.
-		l.writeFrame(m, false)
+		// The copy in the ring lets a later flush sync only the ring.
+		l.writeFrame(m, func() {})
 	}
 	return sequence, err
 }
@@ -141,13 +146,25 @@ func (l *Log) AnswersAtOnce(bytes int) bool {
 // The message follows the sequence last. If the message cannot take that route now, Answer stores nothing and returns
 // false. Callers check [Log.AnswersAtOnce] first.
 func (l *Log) Answer(subject string, data []byte, last uint64, entries int) (stored bool) {
-	return l.chooseRoute(len(data), entries) == frameFirst && l.frameAndQueue(message{subject, data, last + 1})
+	return l.chooseRoute(len(data), entries) == frameFirst && l.frameAndQueue(message{subject: subject, data: data, sequence: last + 1})
 }
 
-// frameAndQueue writes a message into the ring and queues it for the journal, and reports whether it did. The message
-// will be acknowledged before the journal has it, so the journal must have space for a full queue of such messages.
+// frameAndQueue writes a message into the ring and queues it for the journal, and reports whether it did.
 func (l *Log) frameAndQueue(m message) bool {
-	return l.cfg.Journal.CheckSpace(diskspace.Data, queueBytesMax+frameMax) == nil && l.writeFrame(m, true)
+	return l.journalHasRoom() && l.writeFrame(m, func() {
+		l.counts.Early++
+		l.queue = append(l.queue, m)
+		// Wake the goroutine that appends the queue to the journal, unless a flush is about to arrive. That flush wakes it
+		// instead, so that the append overlaps the ring's sync. If no flush comes, the journal's next sync wakes it.
+		if !l.demand.flushesEach() || len(l.queue) > 1 {
+			wait.Wake(l.wake)
+		}
+	})
+}
+
+// journalHasRoom reports whether the journal has space for a full queue of messages that are answered before it has them.
+func (l *Log) journalHasRoom() bool {
+	return l.cfg.Journal.CheckSpace(diskspace.Data, queueBytesMax+frameMax) == nil
 }
 
 // chooseRoute decides whether a message is written to the ring (the front log's local file) before the journal, after
@@ -175,21 +192,24 @@ func (l *Log) chooseRoute(bytes, entries int) route {
 	return route
 }
 
-// writeFrame writes a message into the ring, the front log's local file, and reports whether it succeeded. early means
-// that the journal does not have the message yet, so the message is also queued for the append to the journal.
-func (l *Log) writeFrame(m message, early bool) bool {
+// writeFrame writes a message into the ring, the front log's local file, and reports whether it succeeded. If so, it
+// has called written under the lock.
+func (l *Log) writeFrame(m message, written func()) bool {
 	l.framing.Lock()
 	defer l.framing.Unlock()
 	l.mu.Lock()
 	r := l.ring
 	cover := l.cover
+	piece := uint8(l.unfinished.pieces)
 	usable := l.state == open && l.stuck == nil // stuck: the append of a queued message to the journal is failing
 	l.mu.Unlock()
 	if !usable {
 		return false
 	}
 
-	err := r.Put(ring.Frame{Sequence: m.sequence, Safe: cover.safe, Flushed: cover.durable(), Subject: m.subject, Message: m.data})
+	err := r.Put(ring.Frame{
+		Sequence: m.sequence, Piece: piece, Safe: cover.safe, Flushed: cover.flushedBefore(m.sequence), Subject: m.subject, Message: m.data,
+	})
 	if err != nil {
 		if !errors.Is(err, ring.ErrFull) {
 			l.fail(err)
@@ -201,15 +221,7 @@ func (l *Log) writeFrame(m message, early bool) bool {
 	defer l.mu.Unlock()
 	l.cover.add(m.sequence, cover.safe)
 	l.counts.Frames++
-	if early {
-		l.counts.Early++
-		l.queue = append(l.queue, m)
-		// Wake the goroutine that appends the queue to the journal, unless a flush is about to arrive. That flush wakes it
-		// instead, so that the append overlaps the ring's sync. If no flush comes, the journal's next sync wakes it.
-		if !l.demand.flushesEach() || len(l.queue) > 1 {
-			wait.Wake(l.wake)
-		}
-	}
+	written()
 	return true
 }
 
@@ -276,10 +288,13 @@ type message struct {
 	subject  string
 	data     []byte
 	sequence uint64
+	// syncFirst makes the append to the journal wait for a sync of the ring; see [Log.Finish].
+	syncFirst bool
 }
 
 // queueTakes reports whether the queue has room for a message of some bytes. It is called under the lock.
 func (l *Log) queueTakes(bytes int) bool {
+	bytes += l.unfinished.bytes
 	for _, m := range l.queue {
 		bytes += len(m.data)
 	}
@@ -340,6 +355,9 @@ func (l *Log) appendQueued(ctx context.Context) error {
 		}
 		m := l.queue[0]
 		l.mu.Unlock()
+		if m.syncFirst {
+			_ = l.syncRing(m.sequence) // after a failure, the journal is the only safe place for the message
+		}
 		_, err := l.cfg.Journal.Append(ctx, m.subject, m.data, m.sequence-1)
 		l.mu.Lock()
 		l.stuck = err
@@ -357,89 +375,6 @@ func (l *Log) appendQueued(ctx context.Context) error {
 		}
 		if errors.Is(err, bus.ErrBound) {
 			_ = l.cfg.Journal.Widen(ctx) // raises the journal's size limit; the next append shows whether that worked
-		}
-	}
-}
-
-// WhenFlushed serves a client's flush: it calls done once all messages up to a sequence survive power loss. If the
-// ring, the front log's local file, holds all those messages that the journal has not synced, it syncs only the ring,
-// which is faster. Otherwise it waits for a sync of the journal.
-func (l *Log) WhenFlushed(sequence uint64, done func(error)) {
-	l.mu.Lock()
-	l.demand.countFlush()
-	switch {
-	case sequence <= l.cover.durable(): // nothing needs a sync
-		l.mu.Unlock()
-		done(nil)
-		// A sync of the ring is enough if the ring has all the messages, and the journal has not refused one for good.
-	case sequence <= l.cover.covered && l.state == open && refusalOf(l.stuck) == "":
-		l.waiters = append(l.waiters, done)
-		if len(l.queue) > 0 {
-			wait.Wake(l.wake)
-		}
-		if !l.syncing {
-			l.syncing = true
-			l.flushing.Go(l.flush)
-		}
-		l.mu.Unlock()
-	default:
-		l.mu.Unlock()
-		l.cfg.WhenSafe(done)
-	}
-}
-
-// ExpectFlush is called after a write is answered. If the client has been flushing after each write, ExpectFlush starts
-// to write the ring (the front log's local file) back to disk. The writeback then runs while the client's flush is
-// still in transit.
-func (l *Log) ExpectFlush() {
-	l.mu.Lock()
-	r := l.ring
-	expected := l.state == open && !l.syncing && l.demand.flushesEach()
-	if expected {
-		l.flushing.Add(1)
-		defer l.flushing.Done()
-	}
-	l.mu.Unlock()
-	if expected {
-		r.StartSync()
-	}
-}
-
-// flush syncs the ring, the front log's local file, and answers the clients' flushes that wait for that, until none is
-// left. One sync serves all flushes that arrived before it. After a failed sync it never syncs the ring again, because
-// the kernel may have dropped the unwritten pages, and a second sync would report success.
-func (l *Log) flush() {
-	var err error
-	for {
-		l.mu.Lock()
-		waiters := l.waiters
-		r := l.ring
-		cover := l.cover
-		l.waiters = nil
-		l.syncing = len(waiters) > 0
-		l.mu.Unlock()
-		if len(waiters) == 0 {
-			return
-		}
-
-		if err == nil && cover.flushed < cover.covered { // a sync would make further messages durable
-			if err = r.Sync(); err != nil {
-				l.fail(err)
-			}
-		}
-		if err != nil { // the journal's sync answers the flushes instead
-			for _, done := range waiters {
-				l.cfg.WhenSafe(done)
-			}
-			continue
-		}
-
-		l.mu.Lock()
-		l.cover.flushed = cover.covered
-		l.counts.Flushes += uint64(len(waiters))
-		l.mu.Unlock()
-		for _, done := range waiters {
-			done(nil)
 		}
 	}
 }

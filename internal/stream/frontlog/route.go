@@ -105,9 +105,19 @@ type coverage struct {
 	first, last uint64 // the newest run of consecutive frames; the message before it bypassed the ring
 	// All messages up to covered are durable once the ring is synced. Those up to flushed already are.
 	covered, flushed uint64
+	// frames counts the frames that were written, and synced those before the last sync of the ring.
+	frames, synced uint64
 }
 
 func (c coverage) durable() uint64 { return max(c.safe, c.flushed) }
+
+// flushedBefore returns the field Flushed of the next frame, which belongs to the message with the given sequence.
+func (c coverage) flushedBefore(sequence uint64) uint64 {
+	if c.covered == sequence && c.synced == c.frames { // so are its earlier pieces
+		return sequence
+	}
+	return c.durable()
+}
 
 // add records that the message with the given sequence was written to the ring. A sync of the ring makes everything up
 // to that message durable only if each earlier message is in the ring too, or is synced in the journal.
@@ -116,7 +126,8 @@ func (c coverage) durable() uint64 { return max(c.safe, c.flushed) }
 // journal must not count here: recovery sees only the value in the frame, and if it missed the messages after that
 // value, it would treat this message as never flushed.
 func (c *coverage) add(sequence, safe uint64) {
-	if sequence != c.last+1 {
+	c.frames++
+	if sequence != c.last+1 && sequence != c.last { // the pieces of a message have one sequence
 		c.first = sequence
 	}
 	c.last = sequence

@@ -144,6 +144,7 @@ func (l *Log) serve(ctx context.Context, r *ring.Ring) (err error) {
 	l.demand.framed = 0
 	l.demand.hadRing = true
 	l.cover = coverage{safe: l.cover.safe, flushed: l.cover.flushed}
+	l.syncErr = nil
 	serving := l.enter(open)
 	l.mu.Unlock()
 
@@ -172,17 +173,11 @@ func (l *Log) serve(ctx context.Context, r *ring.Ring) (err error) {
 	}
 
 	// The ring accepts no more frames, but the last one may still add to the queue.
-	l.awaitFrame()
+	l.finishPieces()
 	if err != nil {
 		return err
 	}
 	return l.appendQueued(ctx)
-}
-
-// awaitFrame waits until a call of writeFrame that is in progress has finished.
-func (l *Log) awaitFrame() {
-	l.framing.Lock()
-	defer l.framing.Unlock()
 }
 
 // closeRing closes a ring file that accepts no more messages, and disposes of it. failure is why some of the ring's

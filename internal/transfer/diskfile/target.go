@@ -38,9 +38,10 @@ type Target struct {
 	// capacity is the size of a device whose holes are punched.
 	capacity uint64
 	// path is the name that the file gets when it is complete. It is empty unless the file is temporary.
-	path string
-	cfg  TargetConfig
-	at   uint64 // how much of the disk is written
+	path  string
+	cfg   TargetConfig
+	at    uint64 // how much of the disk is written
+	dirty int    // bytes since the last start of a writeback
 }
 
 // TargetConfig describes a target.
@@ -220,11 +221,23 @@ func (t *Target) write(ctx context.Context, p []byte) (err error) {
 		_, err = interruptible(ctx, func() (int, error) { return t.w.Write(p) })
 	} else if err = ctx.Err(); err == nil {
 		_, err = t.file.Write(p)
+		t.writeBack(len(p))
 	}
 	if err == nil {
 		t.advance(t.at + uint64(len(p)))
 	}
 	return err
+}
+
+// writebackBytes is how much is written between two starts of a writeback.
+const writebackBytes = 8 << 20
+
+// writeBack counts written bytes, and makes the disk work meanwhile, so that the last sync has little left to do.
+func (t *Target) writeBack(bytes int) {
+	if t.dirty += bytes; t.dirty >= writebackBytes {
+		t.dirty = 0
+		vfs.StartWriteback(t.file)
+	}
 }
 
 func (t *Target) advance(to uint64) {

@@ -8,8 +8,8 @@
 //
 //	page 0    magic, format (1 byte), closed (1), ring number (8), the stream's creation (8),
 //	          length (2) and name of the stream, CRC-32C
-//	frames    ring number (8), sequence (8), safe (8), flushed (8), lengths of subject (2) and
-//	          message (4), subject, message, CRC-32C
+//	frames    ring number (8), sequence (8), safe (8), flushed (8), length of the subject (2),
+//	          piece (1), length of the message (3), subject, message, CRC-32C
 //
 // Numbers are big endian. A frame begins on a page of 4 KiB, and one that would pass the end of the file begins on page
 // 1 instead. It is overwritten only once the journal is synced past it.
@@ -18,6 +18,7 @@
 //
 //	killed in a frame                its checksum fails; it was not answered
 //	killed between frame and append  appended
+//	killed between two pieces        the pieces so far are joined, and appended
 //	power lost, ring ahead           the frames that continue the journal are appended
 //	power lost, journal ahead        nothing to do
 //	both torn                        the journal ends at its hole, frames continue it; the rest was not flushed

@@ -55,12 +55,21 @@ func (f *Folder) Recover(ctx context.Context, stream string, j Journal) error {
 		return f.refuse(stream, h, Foreign)
 	}
 
-	held, missing, gap := divide(frames, state.Last)
+	var end []byte
+	if state.Last > 0 {
+		if end, err = j.Message(ctx, state.Last); err != nil {
+			return err
+		}
+	}
+	held, missing, gap := divide(frames, state.Last, end)
 	var why Refusal
 	if gap {
 		why = Gap
 	} else {
-		why, err = compare(ctx, j, inDoubt(held, state.First), missing)
+		why, err = compare(ctx, j, inDoubt(held, state.First))
+	}
+	if why == "" && len(missing) > 0 && end != nil && !follows(missing[0].Message, end) {
+		why = Overtaken
 	}
 	if err == nil && why == "" {
 		err = j.Append(ctx, missing)
@@ -77,24 +86,36 @@ func (f *Folder) Recover(ctx context.Context, stream string, j Journal) error {
 	return f.leaveReceipt(h)
 }
 
-// divide splits a ring's frames, which are sorted by sequence, for a journal that ends at the sequence last. held are
-// the frames up to last, and missing are the frames that continue the journal without a hole.
+// divide splits a ring's frames, as [Decode] returns them, for a journal that ends with the message end at the sequence last. held
+// are the frames up to last, and missing are the frames that continue the journal without a hole. A hole is a message that
+// is missing, or the later pieces of one.
 //
 // Frames after a hole are dropped. Normally that is harmless, because a power cut leaves holes only among messages that
-// were never flushed. gap is true if a dropped frame records that the message in the hole had been flushed, so that
-// flushed data is lost.
-func divide(frames []Frame, last uint64) (held, missing []Frame, gap bool) {
-	begin := 0
-	for begin < len(frames) && frames[begin].Sequence <= last {
-		begin++
+// were never flushed. gap is true if a dropped frame records that the hole had been flushed, so that flushed data is lost.
+func divide(frames []Frame, last uint64, end []byte) (held, missing []Frame, gap bool) {
+	fromRing := false // end may lack pieces
+	for ; len(frames) > 0 && frames[0].Sequence <= last; frames = frames[1:] {
+		if f := frames[0]; f.Piece == 0 {
+			held = append(held, f)
+			fromRing = f.Sequence == last && bytes.Equal(f.Message, end) // an interrupted recovery may have appended it
+		}
 	}
-	end := begin
-	for end < len(frames) && frames[end].Sequence == last+1 {
-		end++
-		last++
+
+	hole := last + 1
+	for ; len(frames) > 0; frames = frames[1:] {
+		f := frames[0]
+		isNext := f.Sequence == last+1 && f.Piece == 0
+		if f.Sequence == last || (isNext && fromRing && !follows(f.Message, end)) {
+			hole = last
+			break
+		}
+		if !isNext {
+			break
+		}
+		missing = append(missing, f)
+		last, hole, end, fromRing = f.Sequence, f.Sequence+1, f.Message, true
 	}
-	gap = slices.ContainsFunc(frames[end:], func(f Frame) bool { return f.Flushed > last })
-	return frames[:begin], frames[begin:end], gap
+	return held, missing, slices.ContainsFunc(frames, func(f Frame) bool { return f.Flushed >= hole })
 }
 
 // inDoubt selects, from the frames whose sequences the journal has reached, those that must be compared with the
@@ -109,28 +130,20 @@ func inDoubt(held []Frame, first uint64) []Frame {
 	return slices.DeleteFunc(slices.Clone(held), func(f Frame) bool { return f.Sequence <= safe || f.Sequence < first })
 }
 
-// compare checks a ring's frames against the journal, and returns the reason to refuse the ring, or "" if they match.
-// The journal must hold the same message as each frame in held. The first frame in missing must continue the chain of
-// the journal's last message.
-func compare(ctx context.Context, j Journal, held, missing []Frame) (Refusal, error) {
+// compare returns the reason to refuse a ring, or "" if the journal's messages match the frames in held. A frame may lack the
+// last pieces of its message.
+func compare(ctx context.Context, j Journal, held []Frame) (Refusal, error) {
 	for _, f := range held {
 		switch stored, err := j.Message(ctx, f.Sequence); {
 		case err != nil:
 			return "", err
 		case stored == nil:
 			return Gap, nil
-		case !bytes.Equal(stored, f.Message):
+		case !bytes.Equal(stored, f.Message) && !events.BeginsWith(stored, f.Message):
 			return Overtaken, nil
 		}
 	}
-	if len(missing) == 0 {
-		return "", nil
-	}
-	end, err := j.Message(ctx, missing[0].Sequence-1)
-	if end != nil && !follows(missing[0].Message, end) {
-		return Overtaken, nil
-	}
-	return "", err
+	return "", nil
 }
 
 // follows reports whether message continues the chain of the journal message previous.

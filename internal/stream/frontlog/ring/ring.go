@@ -104,12 +104,16 @@ const (
 	lapBytes = Bytes - pageBytes
 
 	headerBytes = len(magic) + 1 + 1 + 8 + 8 + 2
-	frameBytes  = 8 + 8 + 8 + 8 + 2 + 4
+	frameBytes  = 8 + 8 + 8 + 8 + 2 + 1 + 3
 )
 
+// lengthBits is the size of a frame's field for the length of its message.
+const lengthBits = 24
+
 const (
-	magic  = "tidemark front log\n"
-	format = 1
+	magic = "tidemark front log\n"
+	// format 1 is the same, but has no message of several pieces.
+	format = 2
 )
 
 // ErrDamaged is returned for a file that cannot be read as a ring.
@@ -126,12 +130,15 @@ type Header struct {
 	Closed bool
 }
 
-// Frame is one message of a journal.
+// Frame is one message of a journal, or a piece of one.
 type Frame struct {
 	Sequence uint64
+	// Piece counts the frames of a message from zero. Each is a sealed message that continues the one before, and
+	// [events.JoinBatches] makes the journal's message of them.
+	Piece uint8
 	// Safe is the sequence up to which the journal was synced when the frame was written. Flushed is the sequence up to
 	// which all messages were durable, in the journal or the ring. They distinguish damage from the normal losses of a
-	// power cut.
+	// power cut. If Flushed is Sequence, the earlier pieces of this message were durable too.
 	Safe, Flushed uint64
 	Subject       string
 	Message       []byte
@@ -172,7 +179,7 @@ func decodeHeader(file []byte) (Header, error) {
 	switch {
 	case !record.HasTrailer(file[:pageBytes], end, 0):
 		return Header{}, fmt.Errorf("%w: the checksum of its header is wrong", ErrDamaged)
-	case fields[0] != format:
+	case fields[0] < 1 || fields[0] > format:
 		return Header{}, fmt.Errorf("front log of format %d: %w", fields[0], events.ErrFormat)
 	}
 	return Header{
@@ -191,7 +198,7 @@ func (f Frame) encode(b []byte, ring uint64) []byte {
 	b = order.AppendUint64(b, f.Safe)
 	b = order.AppendUint64(b, f.Flushed)
 	b = order.AppendUint16(b, uint16(len(f.Subject)))
-	b = order.AppendUint32(b, uint32(len(f.Message)))
+	b = order.AppendUint32(b, uint32(f.Piece)<<lengthBits|uint32(len(f.Message)))
 	return sealPages(append(append(b, f.Subject...), f.Message...))
 }
 
@@ -202,12 +209,13 @@ func decodeFrame(pages []byte, ring uint64) (Frame, int) {
 		return Frame{}, 0
 	}
 	messageAt := frameBytes + uint64(order.Uint16(pages[32:])) // after the subject
-	end := messageAt + uint64(order.Uint32(pages[34:]))
+	end := messageAt + uint64(order.Uint32(pages[34:])%(1<<lengthBits))
 	if end-messageAt > events.MessageBytesMax || !record.HasTrailer(pages, end, 0) {
 		return Frame{}, 0
 	}
 	f := Frame{
 		Sequence: order.Uint64(pages[8:]),
+		Piece:    pages[34],
 		Safe:     order.Uint64(pages[16:]),
 		Flushed:  order.Uint64(pages[24:]),
 		Subject:  string(pages[frameBytes:messageAt]),
@@ -216,9 +224,9 @@ func decodeFrame(pages []byte, ring uint64) (Frame, int) {
 	return f, wholePages(int(end) + record.TrailerBytes)
 }
 
-// Decode returns the header of a ring file and all its intact frames, sorted by sequence. That includes old frames that
-// have not been overwritten yet. The frames share memory with file. Decode scans every page, because the format
-// deliberately has no pointer to the newest frame, which could be stale after a crash.
+// Decode returns the header of a ring file and all its intact frames, sorted by sequence, with pieces joined; see [join]. That
+// includes old frames that have not been overwritten yet. The frames may share memory with file. Decode scans every page,
+// because the format deliberately has no pointer to the newest frame, which could be stale after a crash.
 func Decode(file []byte) (Header, []Frame, error) {
 	h, err := decodeHeader(file)
 	if err != nil || h.Closed {
@@ -232,9 +240,35 @@ func Decode(file []byte) (Header, []Frame, error) {
 		}
 		at += max(n, pageBytes)
 	}
-	slices.SortFunc(frames, func(a, b Frame) int { return cmp.Compare(a.Sequence, b.Sequence) })
+	slices.SortFunc(frames, func(a, b Frame) int {
+		return cmp.Or(cmp.Compare(a.Sequence, b.Sequence), cmp.Compare(a.Piece, b.Piece))
+	})
 	if len(file) != Bytes {
 		err = fmt.Errorf("%w: it has %d bytes, not %d", ErrDamaged, len(file), Bytes)
 	}
-	return h, frames, err
+	return h, join(frames), err
+}
+
+// join replaces the pieces of each message by one frame, from the first piece up to one that is missing. The pieces after that
+// stay as they are. frames are sorted.
+func join(frames []Frame) (joined []Frame) {
+	for len(frames) > 0 {
+		f := frames[0]
+		pieces := [][]byte{f.Message}
+		for n := 1; f.Piece == 0 && n < len(frames) && continuesAs(n, frames[n-1], frames[n]); n++ {
+			pieces = append(pieces, frames[n].Message)
+			f.Safe, f.Flushed = frames[n].Safe, frames[n].Flushed
+		}
+		if len(pieces) > 1 {
+			f.Message = events.JoinBatches(nil, pieces)
+		}
+		joined = append(joined, f)
+		frames = frames[len(pieces):]
+	}
+	return joined
+}
+
+// continuesAs reports whether next follows previous in one message, as its piece with the number n.
+func continuesAs(n int, previous, next Frame) bool {
+	return next.Sequence == previous.Sequence && int(next.Piece) == n && events.Joinable(previous.Message, next.Message)
 }

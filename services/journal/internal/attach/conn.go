@@ -193,7 +193,7 @@ func (cc *clientConn) sendDone(o clienttable.Outcome, position events.Position, 
 	if o.Version != position { // a replayed request
 		cc.server.window.markRestored(o.Version)
 	}
-	d := clientproto.Done{Outcome: o, Position: position, Safe: cc.server.cfg.Applier.Marks().Safe.Position}
+	d := clientproto.Done{Outcome: o, Position: position, Safe: cc.server.cfg.Applier.Safe()}
 	cc.conn.Send(idle, d.Append)
 }
 

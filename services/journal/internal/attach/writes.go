@@ -231,7 +231,7 @@ func (p *placement) done(err error) {
 // newestForeign returns the newest of the given object versions that another client has written and that is not durable
 // yet. It returns zero if there is none.
 func (cc *clientConn) newestForeign(versions []events.Position) (newest events.Position) {
-	safe := cc.server.cfg.Applier.Marks().Safe.Position
+	safe := cc.server.cfg.Applier.Safe()
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
 	if len(cc.own) > ownMax {

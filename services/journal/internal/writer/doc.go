@@ -9,14 +9,16 @@
 //	                              sequence: LOGGED; hand it to the applier, which shows it to readers; acknowledge
 //	front log                     a copy in the ring completes flushes and FUA writes: FLUSHED; without one they
 //	                              wait until the log is synced: SAFE
-//	Writer.Applied   publish.go   the store has the change: forget its versions, recycle the buffer
+//	Writer.Applied   applied.go   the store has the change: forget its versions, recycle the buffer
 //
 // The writes that fill a new image yield to the guests of the node, and need more free space (background.go).
 //
 // In a replicated log, a batch waits briefly for the requests that follow the last answers (gather.go).
 //
 // If the front log can acknowledge a change before the append, and the writer is idle, the submitter publishes the
-// change itself. A request that exceeds one entry (changes.go) becomes a run, which is acknowledged when its last part
+// change itself. A steady stream of such changes shares messages (pieces.go).
+//
+// A request that exceeds one entry (changes.go) becomes a run, which is acknowledged when its last part
 // is logged. Entries other than changes of data, and the claims of further tags, are in entries.go.
 //
 // # Invariants

@@ -49,7 +49,7 @@ func TestMessageThatChangesBeforeItIsAppliedIsReported(t *testing.T) {
 	defer release()
 	check(t, <-r.write(0, 1, block))
 	r.mu.Lock()
-	r.logged[0].batch.Entries[0].Event.(events.Written).Data[0]++
+	r.logged.batches[0].batch.Entries[0].Event.(events.Written).Data[0]++
 	r.mu.Unlock()
 	release()
 	check(t, r.Drain(t.Context()))

@@ -1,19 +1,16 @@
 package writer
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"testing"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
 )
 
@@ -122,6 +119,7 @@ func (w *Writer) stop() bool {
 // publish appends a batch and completes its changes. Once the append has returned, the writes are logged: they survive
 // the death of this process.
 func (w *Writer) publish(ctx context.Context, b *openBatch) error {
+	w.FinishLogged()
 	if b.claim != "" {
 		return w.publishClaim(ctx, b)
 	}
@@ -153,13 +151,14 @@ func (w *Writer) publish(ctx context.Context, b *openBatch) error {
 type sealedBatch struct {
 	batch  *events.Batch
 	buffer []byte
+	pieces [][]byte // those that it was joined from, which the store reads too
 }
 
 // seal finishes the message of the batch that is next in the journal, and stores the message and its decoded form in
 // b.sealed. It fails if the batch does not continue the journal's end. A second call reuses the message.
 func (w *Writer) seal(b *openBatch) (err error) {
 	if b.sealed.buffer == nil {
-		safe := w.applier.Marks().Safe.Position
+		safe := w.applier.Safe()
 		msg, _ := b.builder.Seal(b.tag, w.end.mark, safe, events.InstantOf(w.now()))
 		b.sealed.buffer = w.buffers.fit(msg)
 	}
@@ -186,9 +185,7 @@ func (b *openBatch) checkPositions(end events.Mark) error {
 func (w *Writer) handToApplier(s sealedBatch, seq uint64) {
 	w.end.mark = s.batch.End
 	w.end.inRun = s.batch.Open()
-	w.mu.Lock()
-	w.logged = append(w.logged, s)
-	w.mu.Unlock()
+	w.logged.add(s)
 	w.applier.Logged(s.batch, seq, cap(s.buffer))
 }
 
@@ -286,61 +283,6 @@ func (w *Writer) append(ctx context.Context, b *openBatch, msg []byte, last uint
 	return w.log.Append(ctx, w.subject, msg, last)
 }
 
-// Applied tells the writer that the store has applied a message. The writer then forgets the object versions that it
-// had tracked for the message's changes, and recycles the message's buffer. The applier calls it in journal order. w is
-// nil during the replay that precedes the first claim.
-func (w *Writer) Applied(m events.JournalMessage) {
-	b, ok := m.(*events.Batch)
-	if !ok || w == nil {
-		return
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for i, e := range b.Entries {
-		version := cmp.Or(e.Version, b.Position(i)) // only a replayed request has a version other than its position
-		w.dropPending(version, e)
-	}
-	if len(w.logged) == 0 || w.logged[0].batch != b {
-		return // not our batch: the log ended inside a run, which our claim made void
-	}
-	buf := w.logged[0].buffer
-	w.logged[0] = sealedBatch{}
-	w.logged = w.logged[1:]
-	if testing.Testing() { // only in tests, because the check hashes every write once more
-		w.checkUnchanged(b, buf)
-	}
-	w.buffers.put(buf)
-}
-
-// checkUnchanged reports a message whose buffer has changed since it was sealed. The store has read that buffer, so this
-// copy would differ from the journal and from every other copy, with valid checksums.
-func (w *Writer) checkUnchanged(b *events.Batch, buffer []byte) {
-	if now, err := events.DecodeBatch(buffer); err != nil || !now.End.Same(b.End) {
-		w.logger.Error("broken invariant: a message has changed before it was applied", "position", b.End.Position.String())
-	}
-}
-
-// dropPending forgets the versions that an applied entry has given to its objects, because the store has them now.
-// w.pending tracks the versions of changes that have a position but are not applied yet. An object that a later change
-// has given another version stays in it. The caller holds w.mu.
-func (w *Writer) dropPending(version events.Position, e events.Entry) {
-	image, offset, length, ok := events.Range(e.Event)
-	if !ok {
-		return
-	}
-	img, ok := w.store.Image(image)
-	if !ok {
-		return
-	}
-	first, count := store.Objects(offset, length, img.ObjectSize())
-	for index := first; index < first+count; index++ {
-		key := objectKey{image, index}
-		if w.pending[key] == version {
-			delete(w.pending, key)
-		}
-	}
-}
-
 func (w *Writer) usesFront() bool { return w.front != nil && w.frontEnabled() }
 
 // drainFront must precede every append that bypasses the front log, so that the order of the log is preserved.
@@ -363,17 +305,10 @@ func (b *openBatch) onlyChanges() bool {
 // WhenFlushed calls done once every acknowledged change survives a power loss.
 func (w *Writer) WhenFlushed(done func(error)) {
 	if w.usesFront() {
-		w.front.WhenFlushed(w.applier.LastSequence(), done)
+		w.front.WhenFlushed(w.lastSequence(), done)
 	} else {
 		w.applier.WhenSafe(done)
 	}
-}
-
-// Unapplied reports whether a mark is the end of a message that is logged but not yet applied.
-func (w *Writer) Unapplied(mark events.Mark) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return slices.ContainsFunc(w.logged, func(b sealedBatch) bool { return b.batch.Ends().Same(mark) })
 }
 
 // Direct publishing. A client that waits for each write would spend most of its time on goroutine wake-ups. So while
@@ -412,11 +347,11 @@ func (w *Writer) endDirect() {
 // batch to the front log, a local file of recent writes, and acknowledges the change if the front log takes it at once.
 // Otherwise the batch goes back to the head of the queue, for [Writer.Run] to append.
 func (w *Writer) publishDirect(b *openBatch) {
-	last := w.applier.LastSequence()
-	answered := w.seal(b) == nil && w.front.Answer(w.subject, b.sealed.buffer, last, b.builder.Count())
-	if answered {
-		w.handToApplier(b.sealed, last+1)
+	answer := w.answerWhole
+	if w.end.steady.count(w.now()) {
+		answer = w.answerPiece
 	}
+	answered := answer(b)
 	w.mu.Lock()
 	if !answered {
 		if len(w.queue) == 0 {
@@ -431,6 +366,17 @@ func (w *Writer) publishDirect(b *openBatch) {
 		w.complete(b)
 		w.front.ExpectFlush() // it only starts the writeback, which an answer in the same process can afford to wait for
 	}
+}
+
+// answerWhole offers a batch to the front log as a message of its own, and reports whether it is logged.
+func (w *Writer) answerWhole(b *openBatch) bool {
+	w.FinishLogged()
+	last := w.applier.LastSequence()
+	answered := w.seal(b) == nil && w.front.Answer(w.subject, b.sealed.buffer, last, b.builder.Count())
+	if answered {
+		w.handToApplier(b.sealed, last+1)
+	}
+	return answered
 }
 
 // rewind lets the writer continue after a full journal has refused the batch inFlight with err. It fails the changes of

@@ -73,9 +73,9 @@ type Writer struct {
 	changed       *sync.Cond // on mu; signals paused, exclusive, rewinding, publisher, queue and failure
 	kick          chan struct{}
 
-	// logged contains this writer's logged batches until they are applied, oldest first.
-	logged  []sealedBatch
-	buffers bufferPool
+	unfinished unfinished
+	logged     unapplied
+	buffers    bufferPool
 
 	end endState
 }
@@ -88,6 +88,7 @@ type endState struct {
 	fullSince time.Time
 	// unseen counts the changes in [undecided] that are logged, but hidden from readers until their run is complete.
 	unseen int
+	steady steadiness
 }
 
 type objectKey struct {
@@ -122,7 +123,7 @@ type completion struct {
 type Config struct {
 	Store    *store.Store
 	Log      *bus.Log
-	Applier  *applier.Applier // of Log and Store; it must report each applied message to [Writer.Applied]
+	Applier  *applier.Applier // of Log and Store; it must call [Writer.Applied] and [Writer.FinishLogged]
 	Subject  string           // of the messages with entries
 	Settings Settings
 	Timeouts Timeouts
