@@ -91,6 +91,9 @@ func (c *Checker) randomBatch(g *guest) []*request {
 		batch[0].fua = true
 		return batch
 	}
+	if g.isSteady() {
+		return batch
+	}
 	for range min(rand.N(4), rand.N(5)) {
 		r := c.randomRequest(g, writing, writing, writing, writing, zeroing, discarding, reading, flushing)
 		if !slices.ContainsFunc(batch, func(other *request) bool { return other.disk == r.disk && other.cells.Overlaps(r.cells) }) {
@@ -109,7 +112,7 @@ func (c *Checker) randomRequest(g *guest, kinds ...requestKind) *request {
 		c.stamp++
 		r.stamp = c.stamp
 	}
-	if r.isLarge() && (g.burst > 0 || rand.N(8) == 0) {
+	if r.isLarge() && !g.isSteady() && (g.burst > 0 || rand.N(8) == 0) {
 		count := 1 + rand.N(model.LargeCells)
 		r.cells = model.Range{First: model.SmallCells + rand.N(1+model.LargeCells-count), Count: count}
 		return r
@@ -122,6 +125,9 @@ func (c *Checker) randomRequest(g *guest, kinds ...requestKind) *request {
 	count := 1 << rand.N(8)
 	if r.stamp != 0 { // writes are mostly small, but only whole blocks become holes
 		count = min(count, 1<<rand.N(8))
+	}
+	if g.isSteady() {
+		count = min(count, 8)
 	}
 	r.cells = model.Range{First: first, Count: min(count, cells-first)}
 	return r

@@ -10,20 +10,22 @@ import (
 
 const (
 	rushPace    = 500 * time.Microsecond
+	steadyPace  = 50 * time.Microsecond
 	rushTimeout = 15 * time.Second
 )
 
 // rush is a period in which a guest hardly pauses.
 type rush struct {
-	flushes int // that it still has to make
+	flushes int  // that it still has to make
+	steady  bool // it makes one small change at a time, so that they share messages
 	done    chan struct{}
 }
 
 // Rush lets the guest of an image work at full speed for so many flushes. It returns just when one more flush or FUA request
 // is answered, so that a fault can test that promise. It returns an error if the guest does not get that far.
-func (c *Checker) Rush(name string, flushes int) error {
+func (c *Checker) Rush(name string, flushes int, steady bool) error {
 	g := c.image(name).guest
-	g.rush = &rush{flushes, make(chan struct{})}
+	g.rush = &rush{flushes, steady, make(chan struct{})}
 	defer func() { g.rush = nil }()
 	if g.running {
 		select {
@@ -56,10 +58,15 @@ func (c *Checker) endRush(g *guest) error {
 	return nil
 }
 
+func (g *guest) isSteady() bool { return g.rush != nil && g.rush.steady }
+
 func (g *guest) pause() {
 	pace := g.pace
 	if g.rush != nil {
 		pace = rushPace
+	}
+	if g.isSteady() {
+		pace = steadyPace
 	}
 	time.Sleep(rand.N(3 * pace))
 }

@@ -28,7 +28,14 @@ func faults() []action {
 func (g *generator) fault(d *directory) { pick(g, g.faults...).write(g, d) }
 
 // rush gives the next step a busy guest, and a disk with many recent changes.
-func (g *generator) rush(d *directory) { g.add("try rush %s %d", d.image, 5+g.random.IntN(25)) }
+func (g *generator) rush(d *directory) {
+	flushes := 5 + g.random.IntN(25)
+	if flushes%3 == 0 {
+		g.add("try rush %s %d steady", d.image, 20+flushes)
+	} else {
+		g.add("try rush %s %d", d.image, flushes)
+	}
+}
 
 func (g *generator) begin(fault, undo string) {
 	g.add("%s", fault)

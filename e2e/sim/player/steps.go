@@ -38,7 +38,7 @@ func (p *player) kinds() []kind {
 		{"guest IMAGE[,IMAGE] HOSTS [PACE]", p.guest},
 		{"reconnects", func([]string) error { w.Reconnects = true; return nil }},
 		{"burst IMAGE SIZE", p.burst},
-		{"rush IMAGE FLUSHES", p.rush},
+		{"rush IMAGE FLUSHES [steady]", p.rush},
 		{"trickle SCOPE HOST SITE RATE TIME", timed(p.trickle)},
 		{"writes IMAGE", func(a []string) error { return unmet(c.AwaitWrites(a[0], check.StepTimeout)) }},
 		{"shutdown IMAGE", func(a []string) error { c.StopGuest(a[0]); return nil }},
@@ -268,7 +268,7 @@ func (p *player) rush(args []string) error {
 	if err != nil || flushes < 1 {
 		return fmt.Errorf("%q is no number of flushes", args[1])
 	}
-	return unmet(p.checker.Rush(args[0], flushes))
+	return unmet(p.checker.Rush(args[0], flushes, len(args) > 2))
 }
 
 func (p *player) write(args []string) error {

@@ -1,6 +1,10 @@
 package frontlog
 
-import "tidemark/internal/base/wait"
+import (
+	"time"
+
+	"tidemark/internal/base/wait"
+)
 
 // WhenFlushed serves a client's flush: it calls done once all messages up to a sequence survive power loss. If the
 // ring, the front log's local file, holds all those messages that the journal has not synced, it syncs only the ring,
@@ -92,13 +96,17 @@ func (l *Log) syncRing(sequence uint64) error {
 		return err
 	}
 
-	if cover.synced < cover.frames {
+	began, needed := time.Now(), cover.synced < cover.frames
+	if needed {
 		if err = r.Sync(); err != nil {
 			l.fail(err)
 		}
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if needed {
+		l.syncTook = time.Since(began)
+	}
 	if l.syncErr = err; err == nil {
 		l.cover.flushed = max(l.cover.flushed, whole)
 		l.cover.synced = cover.frames

@@ -56,9 +56,10 @@ type Log struct {
 	cover         coverage
 	counts        Counts
 	// waiters are the flushes that the next sync of the ring answers. syncing is set while a goroutine serves them.
-	waiters []func(error)
-	syncing bool
-	syncErr error // of the first sync of the ring that has failed
+	waiters  []func(error)
+	syncing  bool
+	syncErr  error         // of the first sync of the ring that has failed
+	syncTook time.Duration // by the last one
 	// queue holds the messages that were answered and are not in the journal, oldest first. stuck is the last error in
 	// appending the first of them.
 	queue []message

@@ -1,9 +1,18 @@
 package frontlog
 
-import "tidemark/internal/base/wait"
+import (
+	"slices"
+	"time"
 
-// piecesMax bounds the pieces of a message. It is below flushReach, so that [demand] remembers a flush of any of them.
-const piecesMax = 32
+	"tidemark/internal/base/wait"
+)
+
+const (
+	// piecesMax bounds the pieces of a message. It is below flushReach, so that [demand] remembers a flush of any of them.
+	piecesMax = 32
+	// ringSyncMax bounds the sync for which replicas are kept waiting.
+	ringSyncMax = 10 * time.Millisecond
+)
 
 // unfinished is a message whose first pieces are answered from the ring, and which is not queued for the journal yet.
 type unfinished struct {
@@ -16,13 +25,27 @@ type unfinished struct {
 // before. The pieces go only into the ring. The caller joins them and calls [Log.Finish] before it stores anything else, and
 // also when finish is called.
 func (l *Log) AnswerPiece(subject string, data []byte, last uint64, entries int, finish func()) (stored bool) {
-	if l.chooseRoute(len(data), entries) != frameFirst || !l.journalHasRoom() {
+	if !l.mayJoin() || l.chooseRoute(len(data), entries) != frameFirst || !l.journalHasRoom() {
 		return false
 	}
 	return l.writeFrame(message{subject: subject, data: data, sequence: last + 1}, func() {
 		l.counts.Early++
 		l.unfinished = unfinished{last + 1, l.unfinished.pieces + 1, l.unfinished.bytes + len(data), finish}
 	})
+}
+
+// mayJoin reports whether a message is unfinished, or one may begin; see syncFirst in [Log.Finish].
+func (l *Log) mayJoin() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch {
+	case l.unfinished.pieces > 0:
+		return true
+	case l.demand.flushed > 0 && l.syncTook > ringSyncMax:
+		return false
+	}
+	// The sync for a queued message also takes the first pieces of the next, which must then wait for a sync too.
+	return l.demand.flushed > piecesMax || !slices.ContainsFunc(l.queue, func(m message) bool { return m.syncFirst })
 }
 
 // TakesPiece reports whether the unfinished message, if there is one, has room for another piece of some bytes.

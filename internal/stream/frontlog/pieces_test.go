@@ -50,3 +50,27 @@ func TestClosingFinishesTheMessage(t *testing.T) {
 		r.with(func() { r.demand(r.synced == before+1, "the journal lacks an answered piece") })
 	})
 }
+
+func TestNoMessageIsJoinedThatASyncWouldCutOrDelay(t *testing.T) {
+	inRig(t, Answers, func(r *rig) {
+		r.demand(r.warm(), "there is no ring")
+		r.Log.mu.Lock()
+		r.Log.demand.flushed, r.syncTook = flushReach, 2*ringSyncMax
+		r.Log.mu.Unlock()
+		r.demand(!r.mayJoin(), "replicas would wait for a slow disk")
+
+		held := make(chan struct{})
+		r.with(func() { r.held = held })
+		r.Log.mu.Lock()
+		r.Log.demand.flushed, r.syncTook = 3, 0
+		r.Log.mu.Unlock()
+		r.piece()
+		r.piece()
+		r.finish()
+		r.demand(!r.mayJoin(), "the sync for one message would make only a part of the next durable")
+		close(held)
+		r.must(r.Drain(r.t.Context()))
+		r.piece()
+		r.finish()
+	})
+}

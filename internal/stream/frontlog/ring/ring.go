@@ -157,8 +157,8 @@ func wholePages(n int) int { return (n + pageBytes - 1) / pageBytes * pageBytes 
 
 func (h Header) encode() []byte {
 	b := append([]byte(magic), format, 0)
-	if h.Closed {
-		b[len(b)-1] = 1
+	if h.Closed { // it has no frames, so release 0.6.0 may read it
+		b = append([]byte(magic), 1, 1)
 	}
 	b = order.AppendUint64(b, h.Number)
 	b = order.AppendUint64(b, uint64(h.Created))

@@ -61,7 +61,7 @@ func (w *Writer) answerPiece(b *openBatch) bool {
 		sequence = w.applier.LastSequence() + 1
 	}
 
-	if w.seal(b) != nil || !w.front.AnswerPiece(w.subject, b.sealed.buffer, sequence-1, b.builder.Count(), w.FinishLogged) {
+	if w.seal(b) != nil || !w.front.AnswerPiece(w.subject, b.sealed.buffer, sequence-1, b.builder.Count(), w.finish) {
 		w.finishLocked()
 		events.Rechain(b.sealed.buffer, w.end.mark.Chain)
 		return false
@@ -79,9 +79,13 @@ func (w *Writer) answerPiece(b *openBatch) bool {
 // FinishLogged passes the unfinished message to the journal and the applier, if there is one. It does not wait for either. w is
 // nil before the first claim.
 func (w *Writer) FinishLogged() {
-	if w == nil || w.unfinished.sequence.Load() == 0 {
-		return
+	if w != nil && w.unfinished.sequence.Load() != 0 {
+		w.finish()
 	}
+}
+
+// finish is [Writer.FinishLogged] also for a first piece that is just being answered.
+func (w *Writer) finish() {
 	w.unfinished.mu.Lock()
 	defer w.unfinished.mu.Unlock()
 	w.finishLocked()

@@ -348,7 +348,7 @@ func (w *Writer) endDirect() {
 // Otherwise the batch goes back to the head of the queue, for [Writer.Run] to append.
 func (w *Writer) publishDirect(b *openBatch) {
 	answer := w.answerWhole
-	if w.end.steady.count(w.now()) {
+	if w.end.steady.count(w.now()) && b.growth == 0 { // growth is not accounted for between a piece and its message
 		answer = w.answerPiece
 	}
 	answered := answer(b)
