@@ -22,6 +22,10 @@ const (
 	LevelQemuReports Level = 1
 	// LevelOutdated takes a gateway's report of a successor, and tells gateways whether it was promoted by force.
 	LevelOutdated Level = 1
+	// LevelDrilledGuests takes the result of each guest of a drill.
+	LevelDrilledGuests Level = 1
+	// LevelWholeRollback checks all images of a directory before it rolls one back.
+	LevelWholeRollback Level = 1
 	// LevelCommands takes the commands that an answer quotes as values.
 	LevelCommands Level = 1
 	// LevelClaims takes the chain of the claim that a client has seen, in a request to attach.

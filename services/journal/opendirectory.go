@@ -443,7 +443,7 @@ func (od *openDirectory) assemble(ctx context.Context) {
 	})
 	od.local.main = mainJournal{writer: od.writer, operations: od.operations, checks: od.checks, session: od.mirroredSession}
 	od.images = ops.NewImages(od.operations, od.local)
-	od.snapshots = ops.NewSnapshots(od.operations, od.catalog(), od.local)
+	od.snapshots = ops.NewSnapshots(od.operations, od.catalog(), od.checks, od.local)
 
 	od.jobs = jobs.NewManager(jobs.Config{
 		Copy: od.Copy, Catalog: od.catalog(), Writer: od.writer, Ops: od.operations, Checks: od.checks, Sessions: od.res.sessions,

@@ -213,6 +213,27 @@ func TestRefusedOperations(t *testing.T) {
 	must(t, at, d, api.SnapRemove, snapRequest("disk0", "s1"))
 }
 
+func TestDirectoryIsRolledBackWholeOrNotAtAll(t *testing.T) {
+	r := newJobRig(t)
+	for _, image := range []string{"a", "b"} {
+		create(t, r.d, image, piece)
+	}
+	r.snap("", "s")
+	r.write("a", 0, []byte("later"))
+	r.write("b", 0, []byte("later"))
+	later := r.all()
+
+	writer := open(t, r.s, "vms/prod/b")
+	r.refused(fault.Busy, "no image was rolled back", api.SnapRollback, snapRequest("", "s"))
+	wantNil(t, writer.Close(t.Context()))
+	r.shows(later)
+
+	r.do(api.SnapRollback, snapRequest("", "s"))
+	if r.content("a")[0] != 0 || r.content("b")[0] != 0 {
+		t.Error("a later write is left")
+	}
+}
+
 // One operation at a time: those that wait beyond a bound are refused, not queued.
 func TestOperationsWaitInABoundedQueue(t *testing.T) {
 	t.Parallel()

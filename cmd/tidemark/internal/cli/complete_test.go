@@ -40,7 +40,7 @@ func TestCompletionOfNames(t *testing.T) {
 		east + "image create v":                    "vms/ vms/db/ :6",
 		east + "image info vms/db/d":               "vms/db/disk :4",
 		east + "snap create v":                     "vms/db/disk@ vms/db@ :6",
-		east + "snap rollback ":                    "vms/db/disk@nightly :4",
+		east + "snap rollback ":                    "vms/db/disk@nightly vms/db@nightly :4",
 		east + "job info v":                        "vms/db vms/db/disk :4",
 		east + "commit vms/db/disk --top ":         "nightly :4",
 		east + "flatten vms/db/disk --on-error re": "report retry :4",

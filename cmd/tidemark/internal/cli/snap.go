@@ -157,17 +157,25 @@ for the same image.`,
 
 func newSnapRollback(c *cli) *cobra.Command {
 	return &cobra.Command{
-		Use: "rollback POOL/DIR/IMAGE@SNAPSHOT", Short: "Roll an image back to a snapshot", Args: takes(1, 1),
+		Use: "rollback POOL/DIR[/IMAGE]@SNAPSHOT", Short: "Roll an image back to a snapshot, or all images of a directory", Args: takes(1, 1),
 		Long: `Restores the size and content of an image from a snapshot. Later writes are lost
 at every site, unless another snapshot has them. Stop all writers first: a
-mounted file system does not notice the rollback.`,
-		RunE: c.request(named(admin.ParseSnapshot, func(ctx context.Context, s *admin.Client, name events.ImageName, _ []string) error {
-			request := api.SnapRequest{Image: name.Image, Snapshot: name.Snapshot}
-			if err := api.SnapRollback.Do(ctx, s.HostOf(name.DirectoryName), request); err != nil {
-				return s.ExplainDirectorySnapshot(ctx, name, err)
+mounted file system does not notice the rollback.
+
+With a directory it rolls back each image that has the snapshot, and none if one of
+them is open for writing. If the site fails meanwhile, run it again. For a protected
+guest, use 'guest rollback'.`,
+		RunE: c.requestTarget(func(ctx context.Context, s *admin.Client, t admin.Target) error {
+			if t.Image == "" {
+				if site, err := api.SiteInfo.Call(ctx, s, api.Nothing{}); err != nil || site.Level < events.LevelWholeRollback {
+					return cmp.Or[error](err, fault.New(fault.Usage, "this site rolls back only one image at a time: name the image, or upgrade the site"))
+				}
 			}
-			return c.ShowDone("rolled_back", name.String())
-		})),
+			if err := api.SnapRollback.Do(ctx, s.Host(t.Directory), api.SnapRequest{Image: t.Image, Snapshot: t.Snapshot}); err != nil {
+				return err
+			}
+			return c.ShowDone("rolled_back", t.String())
+		}),
 	}
 }
 

@@ -43,12 +43,13 @@ type Snapshots struct {
 	store   *store.Store
 	catalog host.Catalog
 	runner  *Runner
+	checks  *Checks
 	local   LocalImages
 }
 
 // NewSnapshots returns the snapshot operations of a runner's copy. catalog describes the snapshots that it creates.
-func NewSnapshots(r *Runner, catalog host.Catalog, local LocalImages) *Snapshots {
-	return &Snapshots{store: r.copy.Store, catalog: catalog, runner: r, local: local}
+func NewSnapshots(r *Runner, catalog host.Catalog, checks *Checks, local LocalImages) *Snapshots {
+	return &Snapshots{store: r.copy.Store, catalog: catalog, runner: r, checks: checks, local: local}
 }
 
 // Create takes a snapshot of an image, or of all images at one position. It returns when the snapshot is safe. The
@@ -220,24 +221,6 @@ func (o *Snapshots) Unprotect(ctx context.Context, r api.SnapRequest) ([]string,
 	return o.onSnapshots(ctx, r, op, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
 		return events.SnapshotUnprotected{Image: image.ID(), Snapshot: s.ID()}, nil
 	})
-}
-
-// Rollback returns an image to the content of a snapshot. No client may have the image open for writing.
-func (o *Snapshots) Rollback(ctx context.Context, r api.SnapRequest) error {
-	if r.Image == "" { // a local image cannot be rolled back, so refuse now rather than leave the directory half rolled back
-		for _, info := range o.store.Images() {
-			if image, ok := o.store.Image(info.ID); ok && info.Local() {
-				if _, has := image.Snapshot(r.Snapshot); has {
-					return o.local.ErrLocal(image)
-				}
-			}
-		}
-	}
-	op := Operation{Isolation: Exclusive, Destroys: true, Frees: true}
-	_, err := o.onSnapshots(ctx, r, op, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
-		return events.SnapshotRolledBack{Image: image.ID(), Snapshot: s.ID()}, nil
-	})
-	return err
 }
 
 // Limit sets how many snapshots an image may have; 0 selects the maximum.
