@@ -31,6 +31,8 @@ type datedHindrance struct {
 type siteHindrance struct {
 	told  datedHindrance // by the replica
 	found datedHindrance // by [splitBrainWatch]
+	// crowded was told with it; see [api.Explanation].
+	crowded bool
 }
 
 // current returns the hindrance that now applies to a replica whose last contact was at lastSeen, and false if none is
@@ -125,8 +127,18 @@ func (od *openDirectory) explain(ctx context.Context, e api.Explanation) (api.No
 	if e.Hindrance != nil && !isNamesake {
 		told.Hindrance = *e.Hindrance
 	}
-	od.res.peerCopies.hindrances.update(e.Site, func(s *siteHindrance) { s.told = told })
+	od.res.peerCopies.hindrances.update(e.Site, func(s *siteHindrance) { s.told, s.crowded = told, e.Crowded && !isNamesake })
 	return api.Nothing{}, nil
+}
+
+// crowdedSite names a site whose replica has just said that its disk is short of space, or returns "".
+func (od *openDirectory) crowdedSite() string {
+	for _, peer := range od.res.followers.Peers.Mirroring(od.Dir.Name.Pool) {
+		if h := od.res.peerCopies.hindrances.of(peer.Peer); h.crowded && time.Since(h.told.at) <= toldLifetime {
+			return peer.Site
+		}
+	}
+	return ""
 }
 
 // siteIsCapped reports whether a site is following the journal now, and has said that only its cap holds it back.

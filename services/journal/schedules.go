@@ -19,6 +19,7 @@ func (od *openDirectory) newScheduler() *scheduler.Scheduler {
 		Snapshots: od.snapshots,
 		Now:       od.res.deps.now,
 		Replaced:  od.replaced,
+		Crowded:   od.crowdedSite,
 		Freezes:   od.freezes,
 		Backups:   od.res.backups,
 		Trees:     od.treeSchedules,

@@ -170,6 +170,37 @@ func TestScheduleRemovesOnlyWhatItMade(t *testing.T) {
 	r.has("a", users+"mine h-20260501T150000Z")
 }
 
+// tightSpace leaves nothing for background work while short is set.
+type tightSpace struct {
+	guardedSpace
+	short *atomic.Bool
+}
+
+func (s tightSpace) SpareBackground() uint64 {
+	if s.short.Load() {
+		return 0
+	}
+	return s.guardedSpace.SpareBackground()
+}
+
+func TestOnlyTheGuestsWeekYieldsItsSpace(t *testing.T) {
+	var short atomic.Bool
+	r := newScheduleRig(t, func(r *scheduleRig) { withSpace(t, r.at, tightSpace{func() error { return nil }, &short}, nil) })
+	r.snap("a", "mine")
+	r.do(api.ScheduleCreate, api.ScheduleCreateRequest{Name: api.GuestWeek, Settings: api.GuestWeekSettings()})
+	r.roundsAt("2026-05-02 00:00", "2026-05-03 00:00")
+	r.do(api.ScheduleCreate, api.ScheduleCreateRequest{Name: "own", Settings: api.GuestWeekSettings()})
+	r.has("a", "mine guest-week-20260502T000000Z guest-week-20260503T000000Z")
+
+	short.Store(true)
+	r.roundsAt("2026-05-04 00:00", "2026-05-04 00:01")
+	r.has("a", "mine own-20260504T000000Z")
+
+	short.Store(false)
+	r.roundsAt("2026-05-04 00:02")
+	r.has("a", "mine own-20260504T000000Z guest-week-20260504T000000Z")
+}
+
 func TestDryRunShowsWhatGoes(t *testing.T) {
 	r := newScheduleRig(t)
 	r.do(api.ScheduleCreate, hourly(3))

@@ -11,6 +11,8 @@ type Explanation struct {
 	Site      string     `json:"site"`              // UUID of the replica's site
 	History   string     `json:"history,omitempty"` // as in [Status]
 	Hindrance *Hindrance `json:"hindrance,omitempty"`
+	// Crowded asks the schedule [GuestWeek] to give way, because the replica's disk is short of space. Release 0.6.0 creates no such schedule.
+	Crowded bool `json:"crowded,omitempty"`
 }
 
 // Hindrance is why a replica does not follow or keep up. It has no text, so each site words it and builds its commands.

@@ -22,6 +22,14 @@ var (
 	TreeScheduleRemove = ofSite[TreeScheduleRequest, Nothing]("directory.schedule-remove", rpc.Taken)
 )
 
+// GuestWeek is the schedule that gives a guest daily snapshots for a week. Unlike others, it gives them up when space is short.
+const GuestWeek = "guest-week"
+
+// GuestWeekSettings returns the settings of [GuestWeek].
+func GuestWeekSettings() events.ScheduleSettings {
+	return events.ScheduleSettings{Cron: "@daily", KeepCounts: events.KeepCounts{Last: 7}}
+}
+
 // ScheduleRequest names a schedule.
 type ScheduleRequest struct {
 	Name string `json:"name"`

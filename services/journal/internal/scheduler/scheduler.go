@@ -53,6 +53,8 @@ type Config struct {
 	// follow the other without a resync. A snapshot here would make a resync necessary. Rounds therefore wait: briefly if
 	// the promotion is only possible, and without limit if it is known.
 	Replaced func() (may, is bool)
+	// Crowded names a site whose replica is short of space, or returns "".
+	Crowded func() string
 }
 
 // Scheduler runs the schedules of one opening of a directory.
@@ -243,8 +245,8 @@ func (s *Scheduler) serve(ctx context.Context, name string, replaced bool) (agai
 	now := s.cfg.Now()
 	f.time = upcoming(calendar, one, now)
 	again = f.time
-	var takeErr error
-	if !f.time.After(now) { // a snapshot is due
+	takeErr := s.yielding(one)
+	if takeErr == nil && !f.time.After(now) { // a snapshot is due
 		again = calendar.Next(f.time)
 		takeErr = s.takeDue(ctx, one, f.time)
 	}

@@ -210,7 +210,14 @@ type ownSnapshot struct {
 // expired returns the snapshots that the schedule one has taken and no longer keeps. For a dry run, next describes a
 // snapshot that is counted as if it had been taken, and otherwise next is zero. The snapshots of each image are counted
 // separately, so an image that gets no new snapshots, such as a quarantined one, keeps those that it has.
-func (s *Scheduler) expired(one store.Schedule, zone *time.Location, next events.ScheduleRan) (all []ownSnapshot) {
+func (s *Scheduler) expired(one store.Schedule, zone *time.Location, next events.ScheduleRan) []ownSnapshot {
+	return s.selectOwn(one, next, func(series []ownSnapshot) []ownSnapshot {
+		return schedule.Expired(series, func(o ownSnapshot) time.Time { return o.time }, one.Settings.KeepCounts, zone)
+	})
+}
+
+// selectOwn calls choose with the snapshots that a schedule has taken of each image, and returns all that it has chosen.
+func (s *Scheduler) selectOwn(one store.Schedule, next events.ScheduleRan, choose func([]ownSnapshot) []ownSnapshot) (all []ownSnapshot) {
 	times := map[events.SnapshotID]time.Time{}
 	for _, taken := range s.table().Snapshots {
 		for _, id := range taken.IDs {
@@ -235,8 +242,7 @@ func (s *Scheduler) expired(one store.Schedule, zone *time.Location, next events
 		if slices.Contains(next.Images, image.ID()) {
 			series = append(series, ownSnapshot{time: next.Due.Time()})
 		}
-		timeOf := func(o ownSnapshot) time.Time { return o.time }
-		all = append(all, schedule.Expired(series, timeOf, one.Settings.KeepCounts, zone)...)
+		all = append(all, choose(series)...)
 	}
 	return all
 }
@@ -274,7 +280,11 @@ func (s *Scheduler) preview(one store.Schedule, zone *time.Location, next events
 
 // prune removes up to removalsMax of a schedule's expired snapshots.
 func (s *Scheduler) prune(ctx context.Context, one store.Schedule, zone *time.Location) (p pruning, err error) {
-	for _, o := range s.expired(one, zone, events.ScheduleRan{}) {
+	expired := s.expired(one, zone, events.ScheduleRan{})
+	if s.yielding(one) != nil {
+		expired = s.oldest(one)
+	}
+	for _, o := range expired {
 		intend := func() (events.Event, error) {
 			table := s.table()
 			current, _ := table.Find(one.Name)

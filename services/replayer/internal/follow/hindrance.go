@@ -3,6 +3,7 @@ package follow
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"tidemark/internal/proto/api"
@@ -78,15 +79,17 @@ func stoppedBy(s api.Status, paused bool, err error) api.HindranceKind {
 	return ""
 }
 
-// Explain calls tell periodically while the replica has a hindrance, and once more when that has ended, until ctx ends.
+// Explain calls tell periodically while the replica has a hindrance or is crowded, and once more when that has ended, until ctx ends.
 func (st *Status) Explain(ctx context.Context, tell func(api.Explanation)) {
 	hindered := false
 	poller := st.dir.Wakeup.Poller()
 	for poller.Next(ctx, explainInterval, !hindered && st.idle()) {
 		s := st.Describe()
-		if hindered || s.Hindrance != nil {
-			tell(api.Explanation{History: s.History, Hindrance: s.Hindrance})
+		hasWeek := slices.ContainsFunc(s.Schedules, func(one api.Schedule) bool { return one.Name == api.GuestWeek })
+		e := api.Explanation{History: s.History, Hindrance: s.Hindrance, Crowded: hasWeek && st.dir.Service.Space.SpareBackground() == 0}
+		was := hindered
+		if hindered = e.Hindrance != nil || e.Crowded; hindered || was {
+			tell(e)
 		}
-		hindered = s.Hindrance != nil
 	}
 }
