@@ -84,15 +84,21 @@ func (p *process) openShortcuts(ctx context.Context) {
 	}
 }
 
-// listenLater tries in the background to listen at the address of --listen, and then serves NATS there until stop is
-// called. Until it succeeds, the server reports why it is not listening. cause is the error of the attempt at startup.
-func (p *process) listenLater(ctx context.Context, cause error) (stop func()) {
-	p.log.Warn("the site serves only this host, and keeps trying its address", "error", cause)
-	p.nats.SetNotListening(cause.Error())
+// keepListening looks after the address of --listen in the background, until stop is called. If the start has found that address
+// missing, it first tries until it can listen there, and the server reports why it cannot.
+func (p *process) keepListening(ctx context.Context, plan natsAddresses) (stop func()) {
+	if plan.offline != nil {
+		p.log.Warn("the site serves only this host, and keeps trying its address", "error", plan.offline)
+		p.nats.SetNotListening(plan.offline.Error())
+	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // peers may connect while the services stop
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+		if plan.offline == nil {
+			p.followAddress(ctx, plan.bound)
+			return
+		}
 		for wait.Sleep(ctx, listenRetryInterval) {
 			l, err := p.listenPublic(ctx)
 			if err != nil {
@@ -102,7 +108,7 @@ func (p *process) listenLater(ctx context.Context, cause error) (stop func()) {
 			stopServing := p.nats.Serve(l)
 			p.nats.SetNotListening("")
 			p.log.Info("the site listens for other hosts", "address", l.Addr().String())
-			<-ctx.Done()
+			p.followAddress(ctx, l.Addr().String())
 			stopServing()
 		}
 	}()

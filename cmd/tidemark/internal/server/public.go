@@ -249,9 +249,7 @@ func (p *process) openListeners(ctx context.Context, plan natsAddresses) error {
 		return err
 	}
 	p.openShortcuts(ctx)
-	if plan.offline != nil {
-		p.listeners = append(p.listeners, p.listenLater(ctx, plan.offline))
-	}
+	p.listeners = append(p.listeners, p.keepListening(ctx, plan))
 	return nil
 }
 
@@ -259,7 +257,7 @@ func (p *process) closeListeners() {
 	for _, stop := range slices.Backward(p.listeners) {
 		stop()
 	}
-	p.closeRelay() // last, because listenLater may replace it
+	p.closeRelay() // last, because keepListening may replace it
 }
 
 // openRelay listens at --nats-listen, and relays the connections to the embedded NATS server. It returns the listener's
