@@ -1,4 +1,4 @@
-// Package selinux lets qemu connect to the gateway's socket on a host with SELinux.
+// Package selinux lets libvirt run the hook, and qemu connect to the gateway's socket, on a host with SELinux.
 //
 // It loads the policy module in tidemark.cil, which stays loaded across reboots. The package's script postremove
 // unloads it.
@@ -20,8 +20,9 @@ import (
 const (
 	// moduleFile also names the module.
 	moduleFile = "tidemark.cil"
-	// gatewayFolder is what the module labels.
+	// The module labels these.
 	gatewayFolder = "/run/tidemark-gateway"
+	hookFile      = "/etc/libvirt/hooks/qemu.d/tidemark"
 
 	enforceFile = "sys/fs/selinux/enforce"
 	contextFile = "proc/self/attr/current"
@@ -78,8 +79,8 @@ func load(ctx context.Context, root fs.FS, run func(ctx context.Context, tool st
 		return fmt.Errorf("load the SELinux module that admits qemu to the gateway: %w", err)
 	}
 	// With -i, restorecon ignores a folder that does not exist yet. systemd labels the folder when it creates it.
-	if err := run(ctx, "restorecon", "-R", "-i", gatewayFolder); err != nil {
-		return fmt.Errorf("give %s its SELinux label: %w", gatewayFolder, err)
+	if err := run(ctx, "restorecon", "-R", "-i", gatewayFolder, hookFile); err != nil {
+		return fmt.Errorf("give %s and %s their SELinux labels: %w", gatewayFolder, hookFile, err)
 	}
 	return nil
 }

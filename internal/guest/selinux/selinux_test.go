@@ -22,7 +22,7 @@ func kernelWith(enforce, context string) fstest.MapFS {
 }
 
 func TestLoadsWhereSELinuxIsOn(t *testing.T) {
-	both := []string{"semodule -i tidemark.cil", "restorecon -R -i /run/tidemark-gateway"}
+	both := []string{"semodule -i tidemark.cil", "restorecon -R -i /run/tidemark-gateway " + hookFile}
 	for name, c := range map[string]struct {
 		root fstest.MapFS
 		mode mode
@@ -106,6 +106,16 @@ func TestModuleLetsQemuConnect(t *testing.T) {
 	}
 	if _, err := compile(t, "testdata/redhat.cil", "testdata/never.cil", moduleFile); err == nil || !strings.Contains(err.Error(), "neverallow") {
 		t.Errorf("the module does not let qemu connect: %v", err)
+	}
+}
+
+func TestModuleLetsLibvirtRunTheHook(t *testing.T) {
+	contexts, err := compile(t, "testdata/hooks.cil", moduleFile)
+	if !strings.Contains(strings.ReplaceAll(contexts, `\`, ""), hookFile+"\t--\tsystem_u:object_r:tidemark_hook_exec_t") {
+		t.Errorf("the file contexts are %q: %v", contexts, err)
+	}
+	if _, err := compile(t, "testdata/hooks.cil", "testdata/nohook.cil", moduleFile); err == nil || !strings.Contains(err.Error(), "neverallow") {
+		t.Errorf("the module does not let libvirt run the hook: %v", err)
 	}
 }
 
