@@ -18,6 +18,19 @@ type DrillResult struct {
 	Seconds        float64 `json:"seconds"`
 	DataAgeSeconds float64 `json:"data_age_seconds"`
 	Detail         string  `json:"detail,omitempty"` // one line that says what failed
+	// Each is nil if release 0.6.0 has stored the result. It is a pointer, so that results can be compared.
+	Each *DrilledGuests `json:"each,omitempty"`
+}
+
+// DrilledGuests says, by the guest's directory, whether it has passed.
+type DrilledGuests map[string]bool
+
+// EachGuest returns Each, or no guests.
+func (r DrillResult) EachGuest() DrilledGuests {
+	if r.Each == nil {
+		return nil
+	}
+	return *r.Each
 }
 
 // DrillRecorded has all that a site knows of a plan's drills, so only the newest one of a plan applies. Its times are

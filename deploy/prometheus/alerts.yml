@@ -1004,6 +1004,23 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a guest is off, because its reload was interrupted or could not restore it"
           description: "Run `guest reload` again at its host. That restores the guest, or says what is in the way."
           runbook: docs/operate/monitoring.md#alerts
+      - alert: GuestLeftOff
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_left_off"})
+        for: 1m
+        labels: { severity: critical, condition: guest_left_off }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a guest is off, because a move or a rollback has stopped it and has not started it again"
+          description: "Repeat that command, or run `guest start` at the guest's host."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: GuestMoveUnfinished
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_move_unfinished"})
+        labels: { severity: critical, condition: guest_move_unfinished }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a guest is paused, because its migration was interrupted"
+          description: "Repeat the live move. It finds out at which host the guest goes on."
+          runbook: docs/operate/monitoring.md#alerts
       - alert: GuestPausesAgain
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_pauses_again"})
@@ -1046,6 +1063,15 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: the start of a guest waits for other sites, which may have taken it over"
           description: "Repair the link. If you know that the guest runs nowhere else, use `guest start`."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: GuestApart
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_apart"})
+        for: 5m
+        labels: { severity: warning, condition: guest_apart }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a live move has migrated a guest, but its disks are still at the other site"
+          description: "Repeat the live move. Until then, the guest needs both hosts and the link."
           runbook: docs/operate/monitoring.md#alerts
       - alert: GuestUnclaimed
         expr: |-

@@ -83,7 +83,7 @@ func (s *starter) build(ctx context.Context) (string, error) {
 	}
 	s.result.Omitted = built.Omitted
 
-	if s.local.handle != nil { // the host has an earlier definition, which o now describes
+	if s.local.handle != nil && !s.exact { // the host has an earlier definition, which o now describes
 		earlier := s.local.label()
 		o.Metadata = earlier.XML()
 		o.Disks = s.sources(s.local.disks(earlier), s.local.text, earlier, version)

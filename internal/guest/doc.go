@@ -27,6 +27,8 @@
 // reports that write nothing. [Sync] stores the same in the record's metadata, unless it must defer. A domain that
 // keeps its label but has other disks in place of its images has left too (replaced.go): its record keeps the images.
 //
+// A report also carries notes about the host's other domains, and about disks that are at another site (watchnotes.go).
+//
 // The hook recognizes a domain that has lost its label by marker files: one for its UUID (marker.go), and one for its
 // name together with each old disk (namesake.go). It does not check running guests when libvirt's daemon restarts.
 //
@@ -44,6 +46,11 @@
 //
 // A guest is exposed while its qemu lacks that policy (exposed.go). Errors that reach a guest are noted and reported
 // (ioerrors.go), and a guest that a restart would give errors keeps the gateway out of its site's process (separate.go).
+//
+// # Jobs
+//
+// live.go migrates a guest, and arrival.go is the destination's part. disks.go, rollback.go and delete.go have the commands that
+// change or remove its disks. Each can be repeated after an interruption.
 //
 // # Confinement
 //
@@ -71,6 +78,11 @@
 //	UUID-errors              text: the note of a stopped guest's I/O errors, for its saved memory
 //	UUID-isolated            the hook has isolated a drill's copy
 //	UUID-reload              a reload that may have saved the guest
+//	UUID-restart             a guest that a rollback or a move is to start
+//	UUID-before-rollback-T   an unfinished rollback, with the name of the state that it keeps
+//	UUID-adding-TARGET       an unfinished `guest disk add`
+//	UUID-follow              a live move to this host, whose directory has not followed
+//	UUID-[no-]autostart      the autostart of a guest that has migrated here
 //	UUID-disks               JSON: the version of each disk when the guest stopped
 //	UUID-overlays            JSON: the overlays that the guest has had on each image
 //	UUID-home                JSON: the guest's directory and domain

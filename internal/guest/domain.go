@@ -66,11 +66,13 @@ func LabelOf(text string) (_ Label, protected bool) {
 
 // domain is what this package needs of a domain's XML. That comes from the host's libvirt, and is trusted.
 type domain struct {
+	ID           int     `xml:"id,attr"` // only of a running domain
 	Name         string  `xml:"name"`
 	UUID         string  `xml:"uuid"`
 	GenerationID *string `xml:"genid"`
 	Metadata     struct {
-		Label Label `xml:"urn:tidemark:guest:1 guest"`
+		Label    Label     `xml:"urn:tidemark:guest:1 guest"`
+		Excluded *struct{} `xml:"urn:tidemark:excluded:1 excluded"`
 		// Move is the intent of package move.
 		Move struct {
 			Stage string `xml:"stage,attr"`
@@ -129,6 +131,7 @@ type domainDisk struct {
 	Backing *backing   `xml:"backingStore"`
 	Target  struct {
 		Dev string `xml:"dev,attr"`
+		Bus string `xml:"bus,attr"`
 	} `xml:"target"`
 	Alias struct {
 		Name string `xml:"name,attr"`

@@ -33,23 +33,33 @@ func (d domain) failsAtRestart() bool {
 	return d.label().resumable() && slices.ContainsFunc(d.ownDisks(), domainDisk.failsAtRestart)
 }
 
-// exposed reports whether a restart of the gateway would give a running guest I/O errors. A disk does not count if the
-// user has chosen an error policy for it that passes errors on to the guest. The result is false for a guest that a
-// drill has started, or that runs from a backup.
-func (d domain) exposed() bool {
-	if !d.lasting() {
-		return false
-	}
+// exposedDisks returns the disks of a running guest that lack the error policy which pauses it. A disk does not count if it cannot
+// have one, or if the user has chosen one that passes errors on. A guest that a drill has started, or that runs from a backup, has none.
+func (d domain) exposedDisks() []domainDisk {
 	own := d.ownPolicies()
-	return slices.ContainsFunc(d.ownDisks(), func(k domainDisk) bool {
+	return slices.DeleteFunc(d.ownDisks(), func(k domainDisk) bool {
 		userChoseWritePolicy := k.Driver.ErrorPolicy != "" && !slices.Contains(own, k.policy())
-		return k.failsAtRestart() && !userChoseWritePolicy && k.readsMayPause()
+		return !d.lasting() || k.alwaysPauses() || !k.takesPolicy() || userChoseWritePolicy || !k.readsMayPause()
 	})
 }
 
-// Exposed returns the names of the host's running guests that a restart of their gateway would give I/O errors (see
-// [domain.exposed]), in order. It needs no site.
-func (h Host) Exposed(ctx context.Context) (names []string, _ error) {
+// exposed reports whether a long outage would give a running guest I/O errors. A disk that reconnects is no exception: qemu
+// repeats only the requests whose connection broke, and passes the gateway's errors on.
+func (d domain) exposed() bool { return len(d.exposedDisks()) > 0 }
+
+// exposedAtRestart reports whether even a restart of its gateway would.
+func (d domain) exposedAtRestart() bool {
+	return slices.ContainsFunc(d.exposedDisks(), domainDisk.failsAtRestart)
+}
+
+// ExposedAtRestart returns the names of the host's running guests that a restart of their gateway would give I/O errors, in
+// order. It needs no site.
+func (h Host) ExposedAtRestart(ctx context.Context) ([]string, error) {
+	return h.runningWith(ctx, domain.exposedAtRestart)
+}
+
+// runningWith returns the names of the host's running domains that have a trait, in order.
+func (h Host) runningWith(ctx context.Context, trait func(domain) bool) (names []string, _ error) {
 	handles, err := h.Conn.Domains(ctx)
 	for _, handle := range handles {
 		if handle.Run() < 0 { // it has no qemu process
@@ -59,7 +69,7 @@ func (h Host) Exposed(ctx context.Context) (names []string, _ error) {
 		case errors.Is(err, hypervisor.ErrNotFound):
 		case err != nil:
 			return nil, err
-		case d.exposed():
+		case trait(d):
 			names = append(names, d.Name)
 		}
 	}

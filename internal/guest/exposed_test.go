@@ -31,7 +31,8 @@ func TestWhichGuestsAreExposed(t *testing.T) {
 		"the report of 0.4.0":    {``, `<driver error_policy="report"/>`, true, true},
 		"the user's report":      {`policies="none"`, `<driver error_policy="report"/>`, true, false},
 		"the user's read policy": {`policies="none"`, `<driver rerror_policy="report"/>`, true, false},
-		"it reconnects":          {`policies="none"`, `<source><reconnect delay="300"/></source>`, false, false},
+		"it reconnects":          {`policies="none"`, `<source><reconnect delay="300"/></source>`, false, true},
+		"an NVMe disk":           {`policies="none"`, `<target bus="nvme"/>`, true, false},
 		"a drill":                {`drill="true"`, `<driver error_policy="report"/>`, false, false},
 	} {
 		if d := runningWeb(t, c.policies, c.disk); d.failsAtRestart() != c.fails || d.exposed() != c.exposed {

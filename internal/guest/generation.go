@@ -41,18 +41,11 @@ func (p *permits) noteTimeline(ctx context.Context, image, timeline string) erro
 	if timeline == "" || slices.Contains(p.notes, note) {
 		return nil
 	}
-	p.notes = append(p.notes, note)
-	return p.files.Touch(ctx, p.noteFile(note))
+	return p.addNote(ctx, note)
 }
 
 func (p *permits) forgetTimelines(ctx context.Context) error {
-	for _, note := range p.notesWith(timelinePrefix) {
-		if err := p.dropNote(ctx, note); err != nil {
-			return err
-		}
-		p.notes = slices.DeleteFunc(p.notes, func(other string) bool { return other == note })
-	}
-	return nil
+	return p.dropNotes(ctx, func(note string) bool { return strings.HasPrefix(note, timelinePrefix) })
 }
 
 // generationDisks returns the disks whose timelines matter.
@@ -141,7 +134,7 @@ func (d directory) noteFirstTimelines(ctx context.Context, host Host, of domain)
 // used each disk only on the disk's present timeline.
 func (s *starter) renews() bool {
 	if !s.atHome() {
-		return true
+		return s.arriving == nil // a guest that migrates does not go back
 	}
 	if s.active() {
 		return false

@@ -1,10 +1,12 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
 	"path"
+	"slices"
 	"time"
 
 	"tidemark/internal/base/fault"
@@ -87,6 +89,7 @@ func (h *hook) run(ctx context.Context, call HookCall) (err error) {
 		"migrate": func(context.Context) error { return h.enter(announced) },
 		"restore": h.restore,
 		"prepare": h.prepareWithDisks,
+		"start":   h.linkArrival,
 		"started": h.started,
 		"release": func(ctx context.Context) error {
 			return errors.Join(h.keepErrors(), h.release(ctx, call.Reason), h.unmapDisks(ctx))
@@ -116,7 +119,7 @@ func (h *hook) run(ctx context.Context, call HookCall) (err error) {
 	if h.permits, err = loadPermits(ctx, h.files, h.domain.UUID); err != nil {
 		return err
 	}
-	if call.Operation == "migrate" || call.Operation == "release" {
+	if slices.Contains([]string{"migrate", "start", "release"}, call.Operation) {
 		return step(ctx)
 	}
 	return h.conclude(ctx, call.Operation, step(ctx))
@@ -240,7 +243,7 @@ func (h *hook) prepareStart(ctx context.Context, r record.Record, boots bool) er
 		return err
 	}
 
-	if err := h.checkOverlays(ctx); err != nil {
+	if err := cmp.Or(h.checkRollback(), h.checkOverlays(ctx)); err != nil {
 		return err
 	}
 
@@ -335,6 +338,9 @@ func (h *hook) started(ctx context.Context) error {
 			if err := h.checkSource(ctx, r); err != nil {
 				return err
 			}
+			if err := h.permits.noteAutostart(ctx, r); err != nil {
+				return err
+			}
 			return errors.Join(h.rewrite(ctx, image, h.beginMigration), h.settle(ctx))
 		})
 	}
@@ -379,6 +385,7 @@ func (h *hook) release(ctx context.Context, reason string) error {
 	if err := h.enter(settled); err != nil {
 		return err
 	}
+	_ = h.files.Remove(ctx, arrivalLink(h.domain.UUID)) // most guests have none
 	if !ran || len(h.permits.names) == 0 {
 		return nil
 	}

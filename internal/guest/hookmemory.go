@@ -76,12 +76,14 @@ func (h *hook) checkMemory(ctx context.Context, r record.Record) error {
 }
 
 // settle ends the hook's work on a start, once the guest may run. It removes the host's notes about the stopped guest,
-// which are outdated now: the versions of its disks, and the mark of an unfinished `guest reload`.
+// which are outdated now: the versions of its disks, and the marks of an unfinished reload or rollback.
 func (h *hook) settle(ctx context.Context) error {
-	if err := h.permits.dropNote(ctx, disksNote); err != nil {
-		return err
+	for _, note := range []string{disksNote, reloadNote, restartNote} {
+		if err := h.permits.dropNote(ctx, note); err != nil {
+			return err
+		}
 	}
-	if err := h.permits.dropNote(ctx, reloadNote); err != nil {
+	if err := h.permits.dropNotes(ctx, isRollbackNote); err != nil {
 		return err
 	}
 	_ = os.Remove(h.files.path(commandFile(h.domain.UUID))) // in case Start was killed

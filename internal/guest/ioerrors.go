@@ -102,7 +102,9 @@ func (root localFiles) noteError(uuid, text string) error {
 // noteCounts notes that I/O errors have reached a guest, if a disk has new failures. failed has qemu's count of failed
 // requests, by the disk's alias. A count is new unless it is zero or equals a baseline of the disk, which is a stored
 // count that needs no report. The present count then becomes the disk's only baseline.
-func (root localFiles) noteCounts(ctx context.Context, d domain, failed map[string]uint64) error {
+//
+// A SCSI disk also counts the requests that have only paused the guest. With onlyPauses, its new failures are taken for those.
+func (root localFiles) noteCounts(ctx context.Context, d domain, failed map[string]uint64, onlyPauses bool) error {
 	names, err := root.List(ctx, runFolder)
 	if err = vfs.IgnoreMissing(err); err != nil {
 		return err
@@ -112,7 +114,7 @@ func (root localFiles) noteCounts(ctx context.Context, d domain, failed map[stri
 		baselines := baselinesIn(names, d.UUID, k.Target.Dev)
 		switch {
 		// Even a count below the baseline is new, because the count starts from zero when a disk is attached again.
-		case count == 0, slices.Contains(baselines, count):
+		case count == 0, slices.Contains(baselines, count), onlyPauses && k.Target.Bus == "scsi":
 		case len(baselines) == 0:
 			err = root.noteError(d.UUID, k.image()+"; the errors may be older than its protection")
 		default:
@@ -210,9 +212,10 @@ type errorCounter struct {
 	// outdated is set by an event. The baseline must follow, or a cleared note would return after the next gap.
 	outdated atomic.Bool
 
-	busy    sync.Mutex // held while qemu is asked; guards the rest
-	counted string     // the live XML at the last reading
-	failure lastFailure
+	busy      sync.Mutex // held while qemu is asked; guards the rest
+	counted   string     // the live XML at the last reading
+	listening bool       // events have told of all errors since an earlier reading
+	failure   lastFailure
 }
 
 // round is a [duty]. It reports the guests that have a note of errors, and looks for new errors of those that run.
@@ -250,11 +253,14 @@ func (w *errorWatch) subscribe(ctx context.Context, conn *hypervisor.Conn) error
 		return nil
 	}
 	defer w.counters.Clear()
-	err := conn.OnReportedError(ctx, func(handle *hypervisor.Domain, alias string) {
+	err := conn.OnDiskError(ctx, func(handle *hypervisor.Domain, alias string, paused bool) {
+		defer w.counter(handle.UUID()).outdated.Store(true)
+		if paused {
+			return
+		}
 		if err := w.noteEvent(ctx, handle, alias); err != nil {
 			w.log.Warn("a guest has got an I/O error", "domain", handle.Name(), "error", err)
 		}
-		w.counter(handle.UUID()).outdated.Store(true)
 	})
 	if err == nil {
 		w.subscribed = conn
@@ -296,10 +302,11 @@ func (w *errorWatch) count(ctx context.Context, d watched) {
 		c.counted = ""
 		failed, err := d.handle.FailedRequests(ctx)
 		if err == nil {
-			err = w.files.noteCounts(ctx, d.live, failed)
+			err = w.files.noteCounts(ctx, d.live, failed, c.listening || d.state == hypervisor.Paused)
 		}
 		if err == nil {
 			c.counted = d.live.text
+			c.listening = true
 		}
 		if c.failure.isNew(err) && ctx.Err() == nil {
 			w.log.Warn("cannot count the I/O errors of a guest", "domain", d.Name, "error", err)

@@ -36,7 +36,7 @@ func TestWhichCountedErrorsAreNoted(t *testing.T) {
 				host.must(at.replaceBaselines(t.Context(), webUUID, "vda", nil, count))
 			}
 			read := func(own uint64) string {
-				host.must(at.noteCounts(t.Context(), d, map[string]uint64{"virtio-disk0": own, "virtio-disk1": c.other}))
+				host.must(at.noteCounts(t.Context(), d, map[string]uint64{"virtio-disk0": own, "virtio-disk1": c.other}, false))
 				return errorNote(at)
 			}
 			if got := read(c.own); got != c.want {
@@ -61,7 +61,7 @@ func TestNewProcessCountsItsErrorsFromZero(t *testing.T) {
 	h.must(h.call("prepare started"))
 	d, err := parseDomain(h.xml)
 	h.must(err)
-	h.must(h.files.noteCounts(t.Context(), d, map[string]uint64{"virtio-disk0": 19}))
+	h.must(h.files.noteCounts(t.Context(), d, map[string]uint64{"virtio-disk0": 19}, false))
 	if got := errorNote(h.files); got != "vms/web/vda" {
 		t.Errorf("the note is %q", got)
 	}

@@ -21,6 +21,8 @@ import (
 // nextRun returns [Label].Run for a new definition. stored is the guest's current one.
 func (s *starter) nextRun(stored domain) string {
 	switch {
+	case s.arriving != nil:
+		return s.arriving.Metadata.Label.Run
 	case s.options.DryRun, s.permits == nil:
 		return ""
 	case s.permitted():

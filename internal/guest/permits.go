@@ -60,8 +60,27 @@ func loadPermits(ctx context.Context, f files, uuid string) (*permits, error) {
 
 func (p *permits) noteFile(note string) string { return path.Join(permitFolder, p.uuid+"-"+note) }
 
+func (p *permits) addNote(ctx context.Context, note string) error {
+	p.notes = append(p.notes, note)
+	return p.files.Touch(ctx, p.noteFile(note))
+}
+
 func (p *permits) dropNote(ctx context.Context, note string) error {
 	return vfs.IgnoreMissing(p.files.Remove(ctx, p.noteFile(note)))
+}
+
+// dropNotes removes the notes that match.
+func (p *permits) dropNotes(ctx context.Context, match func(note string) bool) error {
+	for _, note := range slices.Clone(p.notes) {
+		if !match(note) {
+			continue
+		}
+		if err := p.dropNote(ctx, note); err != nil {
+			return err
+		}
+		p.notes = slices.DeleteFunc(p.notes, func(other string) bool { return other == note })
+	}
+	return nil
 }
 
 func (p *permits) name(of record.Permit) string {

@@ -51,6 +51,9 @@ func (d domain) ownPolicies() (all []string) {
 
 func (k domainDisk) policy() string { return k.Target.Dev + "=" + k.Driver.ErrorPolicy }
 
+// takesPolicy reports whether qemu starts if the disk has an error policy. Its NVMe disks have none.
+func (k domainDisk) takesPolicy() bool { return k.Target.Bus != "nvme" }
+
 // OwnsPolicy reports whether the error policy of a disk in a domain's XML is Tidemark's.
 func OwnsPolicy(text, target string) bool {
 	d, err := parseDomain(text)
@@ -73,7 +76,7 @@ func withPolicy(text, policy string) string {
 			continue
 		}
 		k.Driver.ErrorPolicy = ""
-		if policy != "" && k.Source.imageIn(d.label()) != "" {
+		if policy != "" && k.takesPolicy() && k.Source.imageIn(d.label()) != "" {
 			k.Driver.ErrorPolicy = policy
 			noted = append(noted, k.policy())
 		}

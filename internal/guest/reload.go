@@ -38,6 +38,8 @@ const (
 // ReloadOptions say how a guest is reloaded.
 type ReloadOptions struct {
 	DryRun bool
+	// Anyway reloads a guest that is not exposed too.
+	Anyway bool
 	// Announce is called once the checks have passed, before anything changes.
 	Announce func(ReloadResult)
 }
@@ -84,15 +86,15 @@ type reloadState struct {
 }
 
 // needsReload reports whether a guest must be saved and restored to get the error policy that pauses it. That is so if
-// it runs and is exposed: a restart of its gateway would give it I/O errors. It fails for a guest that must be left
+// it runs, and is exposed or is wanted anyway. It fails for a guest that must be left
 // alone, such as one that is paused or that another command has saved. It must not be called for a guest that a reload
 // has saved, because it would take that save for another command's.
-func (s reloadState) needsReload() (bool, error) {
+func (s reloadState) needsReload(anyway bool) (bool, error) {
 	switch {
 	case s.state == hypervisor.Paused && s.saved:
 		return false, fault.New(fault.Busy, "%s is paused, perhaps by a restore that has not finished: `%s` lets it run",
 			s.Name, s.virsh("resume"))
-	case !s.exposed(), s.state == hypervisor.Stopped && !s.saved:
+	case !s.exposed() && !anyway, s.state == hypervisor.Stopped && !s.saved:
 		return false, nil
 	case s.state == hypervisor.Running:
 		return true, nil
@@ -152,7 +154,7 @@ func (r *reloader) run(ctx context.Context) error {
 		}
 	}
 
-	switch needed, err := s.needsReload(); {
+	switch needed, err := s.needsReload(r.options.Anyway); {
 	case err != nil:
 		return err
 	case needed:
@@ -296,6 +298,9 @@ func (r *reloader) command() prose.Text { return hints.Reload(r.result.Domain).T
 func (r *reloader) conclude(ctx context.Context, s reloadState, failure error) error {
 	if err := r.guest.setNote(ctx, false); err != nil {
 		r.result.Warnings = append(r.result.Warnings, prose.Sprintf("the note of the reload of %s remains: %v", s.Name, err))
+	}
+	if failure != nil && r.options.Anyway && !s.exposed() {
+		return failure
 	}
 	if s.exposed() {
 		failure = cmp.Or(failure, errors.New("another command has restored it too early: repeat this one"))

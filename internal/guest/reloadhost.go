@@ -19,7 +19,7 @@ const (
 )
 
 // ToReload returns the names of the host's guests that need [Reload]. The guests whose reload was interrupted come
-// first. Then come the exposed guests, to which a restart of the gateway would give I/O errors.
+// first. Then come the exposed guests.
 func (h Host) ToReload(ctx context.Context) (names []string, _ error) {
 	notes, err := h.Conn.Files().List(ctx, permitFolder)
 	if vfs.IgnoreMissing(err) != nil {
@@ -34,7 +34,7 @@ func (h Host) ToReload(ctx context.Context) (names []string, _ error) {
 			names = append(names, handle.Name())
 		}
 	}
-	exposed, err := h.Exposed(ctx)
+	exposed, err := h.runningWith(ctx, domain.exposed)
 	exposed = slices.DeleteFunc(exposed, func(name string) bool { return slices.Contains(names, name) })
 	return append(names, exposed...), err
 }

@@ -79,7 +79,7 @@ func VulnerableIn(files io.Reader) (all []Vulnerable, _ error) {
 			return all, err
 		}
 		if d := status.Domain; d.failsAtRestart() {
-			all = append(all, Vulnerable{Domain: d.Name, Gateway: d.label().Gateway, Exposed: d.exposed()})
+			all = append(all, Vulnerable{Domain: d.Name, Gateway: d.label().Gateway, Exposed: d.exposedAtRestart()})
 		}
 	}
 }

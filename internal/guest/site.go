@@ -65,11 +65,27 @@ func (s Site) find(ctx context.Context, name events.DirectoryName) (dir director
 	return dir, err
 }
 
+// Host returns the host of a directory, which must answer each request within the site's timeout.
+func (s Site) Host(name events.DirectoryName) api.Target { return s.Limit(s.Client.HostOf(name)) }
+
+// Limit returns a target that must answer each request within the site's timeout.
+func (s Site) Limit(to api.Target) api.Target { return limited{to, s.Timeout} }
+
+type limited struct {
+	to      api.Target
+	timeout time.Duration
+}
+
+// Send implements [api.Target].
+func (l limited) Send(ctx context.Context, call api.Call) error {
+	ctx, cancel := context.WithTimeout(ctx, l.timeout)
+	defer cancel()
+	return l.to.Send(ctx, call)
+}
+
 // Send implements [api.Target] for the directory's host.
 func (d directory) Send(ctx context.Context, call api.Call) error {
-	ctx, cancel := context.WithTimeout(ctx, d.site.Timeout)
-	defer cancel()
-	return d.site.Client.Host(d.Directory).Send(ctx, call)
+	return d.site.Limit(d.site.Client.Host(d.Directory)).Send(ctx, call)
 }
 
 func (d directory) image(name string) (api.Image, bool) {
@@ -173,9 +189,12 @@ func (d directory) noteGuest(ctx context.Context, r record.Record, left api.Depa
 	disks := r.Unprotected()
 	if r.Phase == record.Released {
 		disks = nil
+		d.endWeek(ctx)
 	} else if r.Permit.Token != "" {
 		holder.Host = r.Permit.Host
 		holder.Token = r.Permit.Token
+	} else {
+		holder.Surrendered = true
 	}
 	text, _ := json.Marshal(holder) // strings and numbers always encode
 	if err := set(api.KeyGuestHolder, string(text)); err != nil {

@@ -46,8 +46,9 @@ type StartOptions struct {
 	Drill        bool   // label the copy, so that [Sync] skips it and [Remove] accepts it
 	Metadata     string // further XML for the domain's <metadata>
 	Force        bool   // start although the guest may run elsewhere, or the directory may lack some of its writes
-	// StayOff gives the host the definition and the permit, but neither starts the guest nor sets its autostart.
-	StayOff bool
+	// StayOff gives the host the definition and the permit, but does not start the guest, and sets its autostart only with
+	// KeepAutostart.
+	StayOff, KeepAutostart bool
 	// DryRun only checks that the host could start the guest. It works at a replica, and while the guest runs.
 	DryRun bool
 	// Draft makes a dry run give [Started.XML] also if the check fails. The failure is then a warning.
@@ -97,6 +98,8 @@ type starter struct {
 
 	replaced []string // the targets at which the earlier definition has other disks in place of images
 	lenient  bool     // build a definition although the host cannot run it
+	exact    bool     // build one without the parts of the host's earlier definition
+	arriving *domain  // the running guest, if it is to migrate here
 }
 
 // Start defines and starts the guest of a directory at a host, which becomes the only one that may run it. After a
@@ -167,10 +170,21 @@ func (s *starter) run(ctx context.Context, image record.Device) (err error) {
 			return err
 		}
 	}
+	if !permitted && s.isCopy && !s.options.Drill {
+		if err := s.dir.site.KeepPast(ctx, s.host, s.dir.name, HistoryDefault, true); err != nil {
+			s.warn("the clone may keep no history, which drills need: %v", err)
+		}
+	}
 	if s.options.StayOff {
 		return nil
 	}
-	return s.boot(ctx)
+	if !permitted && !s.hasOwnDisks() {
+		_ = s.permits.addNote(ctx, restartNote) // it only reports a failed start, so its own failure must not cause one
+	}
+	if err := s.boot(ctx); err != nil {
+		return err
+	}
+	return s.permits.dropNotes(ctx, func(note string) bool { return note == restartNote || note == followNote })
 }
 
 // identify chooses the domain's name and UUID. It then loads what the host already has of the guest into s: an earlier
@@ -334,8 +348,8 @@ func (s *starter) define(ctx context.Context) error {
 		return nil
 	}
 
-	autostart := s.stored.Autostart && !s.isCopy && !s.options.StayOff
-	if err := d.SetAutostart(ctx, autostart); err != nil {
+	autostart := s.stored.Autostart && !s.isCopy && (!s.options.StayOff || s.options.KeepAutostart)
+	if err := errors.Join(d.SetAutostart(ctx, autostart), s.permits.forgetAutostart(ctx)); err != nil {
 		return err
 	}
 	if saved, err := d.HasManagedSave(ctx); err != nil || !saved {

@@ -31,6 +31,8 @@ type StopOptions struct {
 	Destroy bool
 	// Abandon is for a forced fail-over. It cuts the power, needs no site, and writes to none.
 	Abandon bool
+	// OnlyIfOff refuses a guest that is not off already.
+	OnlyIfOff bool
 }
 
 // Stop stops the guest of a directory at a host, updates the guest's record, and gives up the host's permit. After
@@ -40,6 +42,8 @@ func Stop(ctx context.Context, site Site, host Host, name events.DirectoryName, 
 	for _, d := range domains {
 		switch {
 		case !d.belongsTo(name):
+		case o.OnlyIfOff && d.state.Active():
+			err = errors.Join(err, fault.New(fault.Busy, "%s has been started meanwhile: repeat the command", d.Name))
 		case o.Abandon: // the permit goes first, so that libvirt's hook writes nothing to the site when qemu ends
 			err = errors.Join(err, host.dropPermits(ctx, d.UUID), d.handle.DestroyHung(ctx))
 		default:
@@ -112,6 +116,20 @@ func powerOff(ctx context.Context, d defined, o StopOptions) error {
 		}
 		if !wait.Sleep(ctx, statePollInterval) {
 			return ctx.Err()
+		}
+	}
+}
+
+// CloseTimeout is how long a site may take to learn that a stopped guest's disks are closed.
+const CloseTimeout = 5 * time.Second
+
+// WhileBusy calls request again, for up to [CloseTimeout], while it fails with [fault.Busy]. It is for requests that need a guest's
+// disks to be closed.
+func WhileBusy(ctx context.Context, request func() error) error {
+	for began := time.Now(); ; {
+		err := request()
+		if fault.CodeOf(err) != fault.Busy || time.Since(began) > CloseTimeout || !wait.Sleep(ctx, statePollInterval) {
+			return err
 		}
 	}
 }

@@ -266,7 +266,7 @@ func (d directory) update(ctx context.Context, host Host, handle *hypervisor.Dom
 	})
 }
 
-// prepareUpdate returns the stored record and the one that the domain should have now, and changes nothing. It fails with
+// prepareUpdate returns the stored record and the one that the domain should have now, and writes nothing to the site. It fails with
 // [fault.Fenced] if the host has no permit.
 func prepareUpdate(ctx context.Context, dir directory, from record.Reader, host Host, handle *hypervisor.Domain) (u update, err error) {
 	if u.old, err = record.Read(ctx, from); err != nil {
@@ -341,6 +341,9 @@ func capture(ctx context.Context, dir directory, p *permits, d defined, r record
 	}
 	r.Disks = protectedDisks(d.disks(d.label()), live.disks(d.label()))
 	r.Skipped = d.skipped()
+	if err := p.adoptAutostart(ctx, d.handle); err != nil {
+		return r, err
+	}
 	if r.Autostart, err = d.handle.Autostart(ctx); err != nil {
 		return r, err
 	}

@@ -75,6 +75,7 @@ func (o WatchOptions) duties() []duty {
 		newResumer(o.Log).round,
 		(&errorWatch{log: o.Log}).round,
 		(&reloadWatch{now: time.Now}).round,
+		(&migrationWatch{log: o.Log}).round,
 		(&overlayWatch{hook: *localHook(), log: o.Log}).round,
 	}
 }

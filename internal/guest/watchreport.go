@@ -38,6 +38,7 @@ const (
 type round struct {
 	at        time.Time
 	sightings []sighting
+	near      *nearRoles
 }
 
 // reporter tells sites about the host's guests. Nothing else waits for it.
@@ -48,6 +49,7 @@ type reporter struct {
 	troubles func() []Trouble
 	place    func(socket string) api.GatewayPlace
 	latest   atomic.Pointer[round]
+	near     nearRoles
 }
 
 // lastFailure keeps a failure that lasts from filling the log.
@@ -72,12 +74,14 @@ func (r *reporter) observe(ctx context.Context, _ Host, domains []watched) []Tro
 	name, _ := os.Hostname()
 	id, _ := os.ReadFile("/etc/machine-id") // either one tells most hosts apart
 	machine := sha256.Sum256(append(id, name...))
+	unprotected := unprotectedNotes(domains, r.census.homes)
 	for i := range all {
+		all[i].Troubles = slices.Concat(all[i].Troubles, r.apartTroubles(all[i], now), unprotected)
 		all[i].Host = name
 		all[i].Machine = hex.EncodeToString(machine[:8])
 		all[i].Gateway = r.place(all[i].socket)
 	}
-	r.latest.Store(&round{at: now, sightings: all})
+	r.latest.Store(&round{at: now, sightings: all, near: &r.near})
 	return nil
 }
 
@@ -155,6 +159,7 @@ type delivery struct {
 	what     sighting
 	next     time.Time
 	id       events.DirectoryID // at that site; empty after a failure
+	role     events.Role
 	resolved time.Time
 }
 
@@ -187,7 +192,9 @@ func (r *round) send(ctx context.Context, nc *nats.Conn, last map[string]*delive
 		group.Go(func() error {
 			// Look the directory's ID up again from time to time. An ended replica may have given its name to a new
 			// directory. It still answers under the old ID, so no error would show that the ID is outdated.
-			if time.Since(d.resolved) > rereadInterval {
+			// The role of a copy on this machine is needed afresh.
+			isNear := isOnThisMachine(nc)
+			if isNear || time.Since(d.resolved) > rereadInterval {
 				d.id = ""
 			}
 			d.what = s
@@ -195,6 +202,8 @@ func (r *round) send(ctx context.Context, nc *nats.Conn, last map[string]*delive
 			if err := d.send(ctx, nc); fault.Ignore(fault.NotFound, err) != nil {
 				d.id = ""
 				d.next = time.Now().Add(redialInterval)
+			} else if err == nil && isNear {
+				r.near.note(nearCopy{s.directory, string(d.id)}, d.role, time.Now())
 			}
 			return nil
 		})
@@ -215,7 +224,7 @@ func (d *delivery) send(ctx context.Context, nc *nats.Conn) error {
 		if err != nil {
 			return err
 		}
-		d.id = dir.ID
+		d.id, d.role = dir.ID, dir.Role
 		d.resolved = time.Now()
 	}
 	return api.GuestTell.Do(ctx, api.ToHost(nc, d.id), d.what.GuestReport)

@@ -15,15 +15,22 @@ type Presence struct {
 	Domain string
 	Active bool
 	Paused bool
+	// Migrating is set while it is paused as the source or the destination of a migration.
+	Migrating bool
 }
 
 // Guests returns the host's protected domains, except those of drills. It needs no site.
 func (h Host) Guests(ctx context.Context) (all []Presence, _ error) {
 	domains, err := h.domains(ctx)
 	for _, d := range domains {
-		if d.protected() && !d.label().Drill {
-			all = append(all, Presence{Label: d.label(), Domain: d.Name, Active: d.state.Active(), Paused: d.state == hypervisor.Paused})
+		if !d.protected() || d.label().Drill {
+			continue
 		}
+		p := Presence{Label: d.label(), Domain: d.Name, Active: d.state.Active(), Paused: d.state == hypervisor.Paused}
+		if p.Paused {
+			p.Migrating, _ = d.handle.PausedForMigration(ctx) // after an error it counts as paused for another reason
+		}
+		all = append(all, p)
 	}
 	return all, err
 }

@@ -91,6 +91,9 @@ func unstoredState(root *element) string {
 			return "its TPM's state is not in libvirt's own folder: give it a TPM without <source>"
 		}
 	}
+	if root.child("os").child("varstore") != nil {
+		return "its UEFI variables are in a <varstore>: give it a firmware with an <nvram> of the type file"
+	}
 	loader := root.child("os").child("loader")
 	nvram := root.child("os").child("nvram")
 	notInFile := cmp.Or(nvram.get("type"), "file") != "file"

@@ -74,6 +74,7 @@ func TestStateThatNoRecordHolds(t *testing.T) {
 		{"devices", `<tpm><backend type='external'/></tpm>`, "type emulator"},
 		{"os", `<nvram type='file'><source file='/srv/vars'/></nvram>`, ""},
 		{"os", `<nvram type='block'><source dev='/dev/vars'/></nvram>`, "<nvram>"},
+		{"os", `<varstore path='/srv/vars.json'/>`, "<varstore>"},
 		{"os", `<loader type='pflash' readonly='no'>/srv/both.fd</loader>`, "<nvram>"},
 	} {
 		if d, err := Parse(minimal(c[0], c[1])); err != nil || !strings.Contains(d.Unstored, c[2]) || c[2] == "" && d.Unstored != "" {

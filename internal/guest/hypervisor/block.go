@@ -113,3 +113,20 @@ func (f Files) Free(ctx context.Context, folder string) (uint64, error) {
 		return available, err
 	})
 }
+
+// AttachDisk adds a <disk> to the running domain, to its definition, or to both at once.
+func (d *Domain) AttachDisk(ctx context.Context, xml string, running, defined bool) error {
+	var where libvirt.DomainModificationImpact
+	if running {
+		where |= libvirt.DomainAffectLive
+	}
+	if defined {
+		where |= libvirt.DomainAffectConfig
+	}
+	return d.conn.do(ctx, func() error { return d.conn.rpc.DomainAttachDeviceFlags(d.ref, xml, uint32(where)) })
+}
+
+// ResizeDisk tells a running guest that a disk has so many bytes now.
+func (d *Domain) ResizeDisk(ctx context.Context, target string, size uint64) error {
+	return d.conn.do(ctx, func() error { return d.conn.rpc.DomainBlockResize(d.ref, target, size, libvirt.DomainBlockResizeBytes) })
+}

@@ -175,12 +175,17 @@ func begin[T any](f func() (T, error)) <-chan result[T] {
 // longer answers pings, or the timeout for a call has passed. f cannot be cancelled and may go on after call has
 // returned, so f must not assign to its caller's variables.
 func call[T any](ctx context.Context, c *Conn, f func() (T, error)) (T, error) {
+	return callWithin(ctx, c, c.timeouts.Call, f)
+}
+
+// callWithin is [call] with another timeout.
+func callWithin[T any](ctx context.Context, c *Conn, timeout time.Duration, f func() (T, error)) (T, error) {
 	var zero T
 	if ctx.Err() != nil {
 		return zero, context.Cause(ctx)
 	}
 	done := begin(f)
-	limit := time.After(c.timeouts.Call)
+	limit := time.After(timeout)
 	var ping <-chan result[uint64] // not nil while a ping is unanswered
 	for {
 		select {
@@ -194,7 +199,7 @@ func call[T any](ctx context.Context, c *Conn, f func() (T, error)) (T, error) {
 			}
 			ping = begin(c.rpc.ConnectGetLibVersion)
 		case <-limit:
-			return zero, c.silent(c.timeouts.Call)
+			return zero, c.silent(timeout)
 		case <-ctx.Done():
 			return zero, context.Cause(ctx)
 		}

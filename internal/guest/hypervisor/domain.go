@@ -234,11 +234,7 @@ func (d *Domain) Autostart(ctx context.Context) (bool, error) {
 
 // SetAutostart sets whether the domain starts with its host.
 func (d *Domain) SetAutostart(ctx context.Context, on bool) error {
-	var value int32
-	if on {
-		value = 1
-	}
-	return d.conn.do(ctx, func() error { return d.conn.rpc.DomainSetAutostart(d.ref, value) })
+	return d.conn.do(ctx, func() error { return d.conn.rpc.DomainSetAutostart(d.ref, flagOf(on)) })
 }
 
 // SetMetadata replaces the element of a namespace in <metadata>: in the definition, and in the running domain.

@@ -28,9 +28,9 @@ func (d *Domain) FailedDisk(ctx context.Context) (string, error) {
 	})
 }
 
-// OnReportedError calls f for each I/O error that did not pause its guest, until ctx or the connection ends. alias is
-// that of the disk in the live XML.
-func (c *Conn) OnReportedError(ctx context.Context, f func(d *Domain, alias string)) error {
+// OnDiskError calls f for each I/O error, until ctx or the connection ends. alias is that of the disk in the live XML. An error
+// that has paused the guest has not reached it.
+func (c *Conn) OnDiskError(ctx context.Context, f func(d *Domain, alias string, paused bool)) error {
 	return c.do(ctx, func() error {
 		events, err := c.rpc.SubscribeEvents(ctx, libvirt.DomainEventIDIoError, nil)
 		if err != nil {
@@ -38,9 +38,8 @@ func (c *Conn) OnReportedError(ctx context.Context, f func(d *Domain, alias stri
 		}
 		go func() {
 			for event := range events {
-				e, ok := event.(*libvirt.DomainEventCallbackIOErrorMsg)
-				if ok && e.Msg.Action != int32(libvirt.DomainEventIoErrorPause) {
-					f(&Domain{c, e.Msg.Dom}, e.Msg.DevAlias)
+				if e, ok := event.(*libvirt.DomainEventCallbackIOErrorMsg); ok {
+					f(&Domain{c, e.Msg.Dom}, e.Msg.DevAlias, e.Msg.Action == int32(libvirt.DomainEventIoErrorPause))
 				}
 			}
 		}()
@@ -49,7 +48,8 @@ func (c *Conn) OnReportedError(ctx context.Context, f func(d *Domain, alias stri
 }
 
 // FailedRequests returns how many requests qemu has answered with an error since it started, by the alias of their disk.
-// Errors that have paused the guest are not among them. Nor are those of queued SATA requests, which qemu counts as done.
+// Errors that have paused the guest are among them only for a SCSI disk. Those of queued SATA requests are not, because qemu counts
+// them as done.
 func (d *Domain) FailedRequests(ctx context.Context) (map[string]uint64, error) {
 	reply, err := d.blockStats(ctx)
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/url"
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -23,12 +24,9 @@ func dialSSH(ctx context.Context, u *url.URL) (*libvirt.Libvirt, error) {
 	ctx, kill := context.WithCancel(ctx)
 	ours, theirs := net.Pipe()
 	var messages strings.Builder
-	cmd := exec.CommandContext(ctx, cmp.Or(u.Query().Get("command"), "ssh"), sshArguments(u)...)
+	cmd := sshCommand(ctx, u, nil, relayCommand(u))
 	cmd.Stdout = theirs
 	cmd.Stderr = &messages
-	cmd.WaitDelay = closeWait
-	// After Ctrl-C or a hang-up, a command still needs the connection to resume a guest.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	input, err := cmd.StdinPipe()
 	if err == nil {
 		err = cmd.Start()
@@ -55,8 +53,25 @@ func dialSSH(ctx context.Context, u *url.URL) (*libvirt.Libvirt, error) {
 	return nil, errors.New(cmp.Or(said, "ssh has ended"))
 }
 
-// sshArguments returns the arguments with which ssh relays a connection to the host's libvirt. They never let ssh ask a
-// question, because a plan connects to many hosts at once, and also at night.
+// sshCommand returns an ssh that runs a shell command at the host of a URI. first are options that override the usual ones.
+func sshCommand(ctx context.Context, u *url.URL, first []string, remote string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, cmp.Or(u.Query().Get("command"), "ssh"), slices.Concat(first, sshArguments(u), []string{remote})...)
+	cmd.WaitDelay = closeWait
+	// After Ctrl-C or a hang-up, a command still needs the connection to resume a guest.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	return cmd
+}
+
+// relayCommand returns the shell command that relays a connection to the host's libvirt.
+func relayCommand(u *url.URL) string {
+	if query := u.Query(); query.Has("socket") {
+		return prose.Words("nc", "-U", query.Get("socket"))
+	}
+	return prose.Words("virt-ssh-helper", string(libvirt.RemoteURI(u)))
+}
+
+// sshArguments returns the options and the host with which ssh logs in. They never let ssh ask a question, because a plan
+// connects to many hosts at once, and also at night.
 func sshArguments(u *url.URL) []string {
 	args := []string{
 		"-T", "-oBatchMode=yes", "-oLogLevel=ERROR", "-oControlMaster=no", "-oClearAllForwardings=yes", "-oServerAliveInterval=30",
@@ -71,9 +86,5 @@ func sshArguments(u *url.URL) []string {
 	if query.Get("no_verify") == "1" {
 		args = append(args, "-oStrictHostKeyChecking=no")
 	}
-	relay := prose.Words("virt-ssh-helper", string(libvirt.RemoteURI(u)))
-	if query.Has("socket") {
-		relay = prose.Words("nc", "-U", query.Get("socket"))
-	}
-	return append(args, "--", u.Hostname(), relay)
+	return append(args, "--", u.Hostname())
 }

@@ -21,28 +21,15 @@ import (
 // closeWait is how long a gateway may take to close an image after its qemu has.
 const closeWait = 5 * time.Second
 
-// limited is a target that must answer each request in time.
-type limited struct {
-	to      api.Target
-	timeout time.Duration
-}
-
-// Send implements [api.Target].
-func (l limited) Send(ctx context.Context, call api.Call) error {
-	ctx, cancel := context.WithTimeout(ctx, l.timeout)
-	defer cancel()
-	return l.to.Send(ctx, call)
-}
-
 // directory is a guest's directory. It need not exist yet.
 type directory struct {
 	site guest.Site
 	name events.DirectoryName
 }
 
-func (d directory) host() api.Target { return limited{d.site.Client.HostOf(d.name), d.site.Timeout} }
+func (d directory) host() api.Target { return d.site.Host(d.name) }
 
-func (d directory) policy() api.Target { return limited{d.site.Client, d.site.Timeout} }
+func (d directory) policy() api.Target { return d.site.Limit(d.site.Client) }
 
 func (d directory) images(ctx context.Context) ([]api.Image, error) {
 	return api.ImageList.Call(ctx, d.host(), api.Nothing{})
@@ -106,16 +93,6 @@ func (d directory) room(ctx context.Context) (uint64, error) {
 	}
 	free, reserved := report.Disk.FreeBytes, 2*report.Disk.ReserveBytes
 	return free - min(free, reserved), nil
-}
-
-// keepHistory makes the directory retain its past states for the duration keep. It does nothing if the directory
-// already keeps a history, or if keep is zero.
-func (d directory) keepHistory(ctx context.Context, keep time.Duration) error {
-	history, err := api.PastInfo.Call(ctx, d.host(), api.Nothing{})
-	if err != nil || history.KeepSeconds > 0 || keep == 0 {
-		return err
-	}
-	return api.PastSet.Do(ctx, d.host(), api.PastSetRequest{Keep: &keep})
 }
 
 // awaitFollowers waits, for up to the site's timeout, until the directory's replicas have all that has been written so

@@ -31,9 +31,6 @@ const (
 	Device Attachment = "device" // qemu opens a device of `tidemark map`
 )
 
-// HistoryDefault is long enough for a drill to find a moment, and costs little space.
-const HistoryDefault = time.Hour
-
 // Protection says where and how a guest is protected.
 type Protection struct {
 	Directory events.DirectoryName
@@ -46,9 +43,10 @@ type Protection struct {
 type protector struct {
 	*mover
 	Protection
-	dir     directory
-	version hypervisor.Version
-	entered bool // the domain has its label and a record
+	dir          directory
+	version      hypervisor.Version
+	entered      bool // the domain has its label and a record
+	wasProtected bool // before this command
 }
 
 // Protect moves those disks of a domain into a directory that are not there yet, and stores its definition with them.
@@ -112,7 +110,7 @@ func (p *protector) protect(ctx context.Context) error {
 
 	// The directory's history is turned on only now. A history of the bulk copy would double the space that the disks
 	// take, and would contain no moment from which the guest could start.
-	if err := p.dir.keepHistory(ctx, p.History); err != nil {
+	if err := p.Site.KeepPast(ctx, p.Host, p.Directory, p.History, !p.wasProtected); err != nil {
 		return err
 	}
 	if p.dir.lacksReplica(ctx) {
@@ -243,7 +241,7 @@ func (p *protector) checkDirectory(ctx context.Context, v view) error {
 	if err := p.Disks.CheckReplacements(ctx, p.domain, stored); err != nil {
 		return err
 	}
-	p.entered = true
+	p.entered, p.wasProtected = true, stored.Phase == record.Protected
 	// Enter keeps the stored phase, updates the record, and fails unless this host has the permit.
 	return guest.Enter(ctx, p.Site, p.Host, p.Domain, p.Directory, stored.Phase)
 }
@@ -414,7 +412,7 @@ func (a Attachment) limits() []string {
 	if a == Device {
 		return []string{"a guest on mapped devices cannot migrate while it runs"}
 	}
-	return []string{"the guest sees a grown disk only after it is shut down and started; --attach device avoids that"}
+	return nil
 }
 
 // unpaused returns warnings for the protected disks whose I/O errors would reach the guest instead of pausing it. Each
@@ -431,6 +429,8 @@ func (v view) unpaused(protected func(disk) bool, waits bool) (notes []prose.Tex
 	for _, d := range v.next.Devices.Disks {
 		switch target := d.Target.Dev; {
 		case !protected(d):
+		case d.Target.Bus == "nvme":
+			notes = append(notes, prose.Sprintf("qemu cannot pause a guest at an error of the NVMe disk %s, so %s: use the bus virtio to make it a pause", target, risk))
 		case pauses(d) && pauses(diskOf(v.live, target)): // it pauses now, and after the next start
 		case pauses(d): // only after the next start
 			notes = append(notes, prose.Sprintf("libvirt cannot change the error policy of a running guest, so it is exposed: %s until you run `%s`, or shut it down and start it",

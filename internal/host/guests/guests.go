@@ -192,12 +192,13 @@ func (r *Reports) Status(stored Stored, role events.Role, now time.Time) api.Gue
 func conclude(stored Stored, recent []api.GuestReport, due bool) api.GuestStatus {
 	s := api.GuestStatus{
 		GuestHolder: stored.GuestHolder, Unprotected: stored.Unprotected, Unwatched: due && stored.Host != "", Reports: recent,
+		LeftOff: due && stored.Surrendered,
 	}
 	if r, found := holderAmong(recent, stored.GuestHolder); found {
 		s.GuestHolder = r.GuestHolder
 		// The disks count as protected only if both the report and the record say so.
 		s.Unprotected = cmp.Or(r.Unprotected, stored.Unprotected)
-		s.Unwatched = false
+		s.Unwatched, s.LeftOff = false, false
 		// The report does not show that the unprotected disks have replaced the guest's images. Only `guest sync` sees
 		// that, and stores it as Redefined, so the stored value stays.
 		if r.Unprotected != "" && stored.Left == api.Redefined {

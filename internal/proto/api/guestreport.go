@@ -36,6 +36,8 @@ type GuestHolder struct {
 	Token string    `json:"token,omitempty"`
 	Epoch uint32    `json:"epoch"`
 	Left  Departure `json:"left,omitempty"`
+	// Surrendered is set while the guest is protected, but its last host has given it up. Only the metadata have it.
+	Surrendered bool `json:"surrendered,omitempty"`
 }
 
 // GuestReport is what a hypervisor says about a guest.
@@ -46,8 +48,8 @@ type GuestReport struct {
 	RunningSeconds float64        `json:"running_seconds,omitempty"`
 	Unprotected    string         `json:"unprotected_disks,omitempty"`
 	Troubles       []GuestTrouble `json:"troubles,omitempty"`
-	// Exposed is set while a restart of its gateway would give the guest I/O errors.
-	Stopped bool         `json:"stopped,omitempty"`
+	Stopped        bool           `json:"stopped,omitempty"`
+	// Exposed is set while a long outage would give the guest I/O errors.
 	Exposed bool         `json:"exposed,omitempty"`
 	Gateway GatewayPlace `json:"gateway,omitzero"`
 
@@ -67,7 +69,17 @@ type Hypervisor struct {
 	Host    string       `json:"host"`
 	Gateway GatewayPlace `json:"gateway,omitzero"`
 	Exposed []string     `json:"exposed_guests,omitempty"` // their domains
+	// Apart are the domains whose primary is not at this host's site, and Unprotected those that are neither protected nor excluded.
+	Apart       []string `json:"guests_apart,omitempty"`
+	Unprotected []string `json:"unprotected_domains,omitempty"`
 }
+
+// A hypervisor's notes travel as troubles of these kinds. Release 0.6.0 ignores those, but would refuse a further field.
+const (
+	NoteApart = "note_apart"
+	// NoteUnprotected has names of the host's unprotected domains as its detail, with slashes between them.
+	NoteUnprotected = "note_unprotected"
+)
 
 // GuestTrouble is a condition that a hypervisor has found.
 type GuestTrouble struct {
@@ -83,6 +95,8 @@ type GuestStatus struct {
 	Unprotected string `json:"unprotected_disks,omitempty"`
 	// Unwatched is set at a primary to which that host does not report.
 	Unwatched bool `json:"unwatched,omitempty"`
+	// LeftOff is set at a primary whose guest has been surrendered for longer than a move takes.
+	LeftOff bool `json:"left_off,omitempty"`
 	// Reports are the recent ones, by host. Twice has those of the hosts that run the guest at the same time.
 	Reports []GuestReport `json:"reports,omitempty"`
 	Twice   []GuestReport `json:"twice,omitempty"`

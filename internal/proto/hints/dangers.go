@@ -34,6 +34,7 @@ func Dangers() []Danger {
 		{"cluster remove", Deletes, []string{"force"}},
 		{"dir remove", Deletes, nil},
 		{"drill forget", Deletes, nil},
+		{"guest retire", Deletes, []string{"delete"}},
 		{"history set", Deletes, []string{"keep", "keep-bytes"}},
 		{"image remove", Deletes, nil},
 		{"image resize", Deletes, []string{"allow-shrink"}},

@@ -215,7 +215,12 @@ func (r Report) Failure() prose.Text {
 // result returns the summary of the drill that the site records.
 func (r Report) result() events.DrillResult {
 	result := events.DrillResult{Passed: r.Passed, Guests: len(r.Guests), Seconds: r.Ended.Sub(r.Began).Seconds(), Detail: r.Failure().String()}
+	each := events.DrilledGuests{}
+	result.Each = &each
 	for _, g := range r.Guests {
+		if g.State != plan.Off {
+			each[g.Guest] = g.State.OK()
+		}
 		if g.State.OK() {
 			result.Up++
 		}

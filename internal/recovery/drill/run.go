@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/prose"
 	"tidemark/internal/guest"
@@ -285,6 +286,9 @@ func (r *run) publish(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.Site.Timeout)
 	defer cancel()
 	end := api.DrillEndRequest{Plan: r.report.Plan, DrillResult: r.report.result()}
+	if site, _ := api.SiteInfo.Call(ctx, r.Site.Client, api.Nothing{}); site.Level < events.LevelDrilledGuests {
+		end.Each = nil
+	}
 	if err := api.DrillEnd.Do(ctx, r.Site.Client, end); err != nil {
 		r.report.fail(fmt.Errorf("the site has not recorded the result: %w", err))
 		if saveErr == nil {

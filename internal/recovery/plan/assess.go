@@ -79,8 +79,14 @@ func (a *assessment) checkMember(g *member, final bool) {
 
 	plannedMove := s.moves() && !s.Force
 	if g.isGuest() && plannedMove {
-		a.checkStoppable(g)
-		a.checkActive(g)
+		if s.Live == nil || !g.isMigrating() {
+			a.checkStoppable(g)
+		}
+		if s.Live == nil {
+			a.checkActive(g)
+		} else {
+			a.checkLive(g)
+		}
 	}
 	domain, active := g.activeHere()
 	pausedHere := active && domain.Paused
@@ -374,7 +380,7 @@ func (a *assessment) place() {
 			a.placed[g] = i.host
 		} else if g.isGuest() {
 			wide, narrow := g.demands(hosts)
-			if s.Plan.KeepsOff(g.name.String()) {
+			if s.Plan.KeepsOff(g.name.String()) || (s.Live != nil && len(g.active()) == 0) {
 				wide.Memory = 0
 				narrow.Memory = 0
 			}

@@ -5,6 +5,8 @@
 //
 //	assess ─> sync definitions ─> catch up ─> assess again ─> stop, last group first ─> switch ─> start in order
 //
+// A live move (live.go) replaces the last three steps: each guest in turn migrates, and its directory is switched.
+//
 // Drills share the first step, and the last, the [Starter].
 //
 // The assessment uses the definition that a start would use, with all that the hypervisor has kept from an earlier run.

@@ -5,20 +5,14 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"time"
 
-	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/prose"
-	"tidemark/internal/base/wait"
 	"tidemark/internal/device"
 	"tidemark/internal/guest"
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/hypervisor"
 )
-
-// closeTimeout is how long a site may take to learn that a stopped guest's disks are closed.
-const closeTimeout = 5 * time.Second
 
 // LeftOut begins a list of [guest.Started.Omitted].
 const LeftOut = "left out of its definition: "
@@ -39,7 +33,10 @@ type driver interface {
 	inspector
 	sync(ctx context.Context, at location, domain string) error
 	stop(ctx context.Context, at location, o guest.StopOptions) error
-	start(ctx context.Context, at location, stayOff bool) (Machine, guest.Started, error)
+	// start uses only StayOff and KeepAutostart of o.
+	start(ctx context.Context, at location, o guest.StartOptions) (Machine, guest.Started, error)
+	// receive migrates a guest here. It uses only DryRun of o's StartOptions.
+	receive(ctx context.Context, from driver, at location, o guest.LiveOptions) (guest.Started, error)
 	close()
 }
 
@@ -169,27 +166,19 @@ func (d *libvirtDriver) stop(ctx context.Context, at location, o guest.StopOptio
 	return guest.Stop(ctx, at.site, d.host, at.name, o)
 }
 
-func (d *libvirtDriver) start(ctx context.Context, at location, stayOff bool) (Machine, guest.Started, error) {
+func (d *libvirtDriver) receive(ctx context.Context, from driver, at location, o guest.LiveOptions) (guest.Started, error) {
+	source, _ := from.(*libvirtDriver) // all drivers of a plan are of one kind
+	o.StartOptions = d.options(o.DryRun)
+	return guest.MoveLive(ctx, at.site, source.host, d.host, at.name, o)
+}
+
+func (d *libvirtDriver) start(ctx context.Context, at location, how guest.StartOptions) (Machine, guest.Started, error) {
 	o := d.options(false)
-	o.StayOff = stayOff
+	o.StayOff, o.KeepAutostart = how.StayOff, how.KeepAutostart
 	var started guest.Started
-	err := whileBusy(ctx, func() (err error) {
+	err := guest.WhileBusy(ctx, func() (err error) {
 		started, err = guest.Start(ctx, at.site, d.host, at.name, o)
 		return err
 	})
-	return Machine{Domain: started.Name, Hypervisor: d.host.Conn.URI(), Probe: ProbeOf(started.Domain), Off: stayOff}, started, err
-}
-
-// whileBusy calls request again, for up to closeTimeout, while it fails with [fault.Busy]. It is for requests that need
-// a guest's disks to be closed, because a site takes a moment to learn that a stopped guest has closed them.
-func whileBusy(ctx context.Context, request func() error) error {
-	for began := time.Now(); ; {
-		err := request()
-		if fault.CodeOf(err) != fault.Busy || time.Since(began) > closeTimeout {
-			return err
-		}
-		if !wait.Sleep(ctx, checkInterval) {
-			return err
-		}
-	}
+	return Machine{Domain: started.Name, Hypervisor: d.host.Conn.URI(), Probe: ProbeOf(started.Domain), Off: o.StayOff}, started, err
 }

@@ -1,16 +1,13 @@
 package plan
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"strings"
 
 	"tidemark/events"
-	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/base/prose"
-	"tidemark/internal/base/wait"
+	"tidemark/internal/guest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/hints"
 )
@@ -106,12 +103,12 @@ func (s liveStorage) restore(ctx context.Context, d api.Directory, at api.PointI
 		return "", err
 	}
 	if m.restoring() { // a killed move has left its restore running
-		if err := s.await(ctx, host, m.last); err != nil {
+		if err := guest.AwaitRestore(ctx, s.Host(nameOf(d)), m.last); err != nil {
 			return "", err
 		}
 	}
 
-	request, cancel := context.WithTimeout(ctx, s.Timeout+closeTimeout)
+	request, cancel := context.WithTimeout(ctx, s.Timeout+guest.CloseTimeout)
 	defer cancel()
 	if evict {
 		if err := evictAbsent(request, host); err != nil {
@@ -129,14 +126,14 @@ func (s liveStorage) restore(ctx context.Context, d api.Directory, at api.PointI
 	}
 
 	var job api.Job
-	err = whileBusy(request, func() (err error) {
+	err = guest.WhileBusy(request, func() (err error) {
 		job, err = api.PastRestore.Call(request, host, api.RestoreRequest{At: api.PointInTime{Position: m.Position}})
 		return err
 	})
 	if err != nil {
 		return mark, err
 	}
-	return mark, s.await(ctx, host, job)
+	return mark, guest.AwaitRestore(ctx, s.Host(nameOf(d)), job)
 }
 
 // evictAbsent evicts the gateways that have images of a directory open, but are not connected. They were lost with the
@@ -155,20 +152,4 @@ func evictAbsent(ctx context.Context, host api.Target) error {
 		}
 	}
 	return nil
-}
-
-// await polls a restore until it ends or reports an error. It returns nil only if the restore has completed.
-func (s liveStorage) await(ctx context.Context, host api.Target, job api.Job) (err error) {
-	for err == nil && job.Ending == "" && job.Error == "" {
-		if !wait.Sleep(ctx, admin.RetryDelay) {
-			break
-		}
-		request, cancel := context.WithTimeout(ctx, s.Timeout)
-		job, err = api.JobInfo.Call(request, host, api.JobRequest{ID: job.ID})
-		cancel()
-	}
-	if job.Ending == events.JobCompleted {
-		return nil
-	}
-	return cmp.Or(err, ctx.Err(), prose.Errorf("its restore has not completed: %s", cmp.Or(job.Error, prose.Plain(string(job.Ending)))))
 }

@@ -37,8 +37,10 @@ type Config struct {
 	// IgnoreProblems lets a planned move stop guests that may not start here.
 	IgnoreProblems bool
 	// At is the moment from which the guests start, or zero for the newest.
-	At  api.PointInTime
-	Log *Log
+	At api.PointInTime
+	// Live is nil unless running guests migrate. It excludes Force and At.
+	Live *Live
+	Log  *Log
 }
 
 func (c Config) moves() bool    { return c.Action == Failover || c.Action == Failback }
@@ -128,7 +130,7 @@ func (m *Move) Check(ctx context.Context) (_ failover.Plan, _ Readiness, err err
 	}
 	m.intended.Err = p.Err
 
-	if running := m.names(m.mustStop); len(running) > 0 && (p.Err == nil || m.Force) {
+	if running := m.names(m.mustStop); len(running) > 0 && (p.Err == nil || m.Force) && m.Live == nil {
 		text := "these guests are shut down, and start again here"
 		if m.Force {
 			text = "these guests still run, and their power is cut"
@@ -243,6 +245,14 @@ func (m *Move) Run(ctx context.Context) (Report, error) {
 	if !m.Force {
 		err = m.prepare(ctx, &r.Report)
 	}
+	if m.Live != nil {
+		if err == nil {
+			err = m.runLive(ctx, &r)
+		}
+		m.conclude(&r)
+		return r, err
+	}
+
 	running := m.names(m.mustStop)
 	if err == nil && (len(running) > 0 || m.Force) {
 		err = m.starter().BeforeStop(ctx, m.names((*member).isGuest))
@@ -269,9 +279,14 @@ func (m *Move) Run(ctx context.Context) (Report, error) {
 	// Guests are started after a failure too, so that none stays down needlessly.
 	startErr := m.startAll(ctx, &r)
 	m.reportRecoveryTime(&r)
+	m.conclude(&r)
+	return r, cmp.Or(err, startErr)
+}
+
+// conclude adds what is left to do, and the steps, to a report.
+func (m *Move) conclude(r *Report) {
 	r.Left = append(m.left, m.withPlan(r.Left)...)
 	r.Timeline = m.Log.Steps()
-	return r, cmp.Or(err, startErr)
 }
 
 // reportRecoveryTime records how long the outage took, if it began in this run and all guests have come up.
@@ -295,6 +310,9 @@ func (m *Move) withPlan(advice failover.Remarks) failover.Remarks {
 	add := func(step hints.Step) hints.Step {
 		if step.Is("failover", "failback") {
 			step.Words = slices.Concat(step.Words[:1], []string{"--plan", m.Plan.File}, step.Words[1:])
+			if m.Live != nil && !step.Has("--force") {
+				step.Words = append(step.Words, "--live")
+			}
 		}
 		return step
 	}
@@ -369,7 +387,7 @@ func (m *Move) prepare(ctx context.Context, r *failover.Report) error {
 func (m *Move) syncAll(ctx context.Context) error {
 	for _, g := range m.members {
 		for _, i := range g.active() {
-			if !g.atPrimary || !m.mustStop(g) {
+			if !g.atPrimary || !m.mustStop(g) || g.isMigrating() {
 				continue
 			}
 			err := i.host.sync(ctx, g.source, i.Domain)
@@ -469,7 +487,7 @@ func (m *Move) start(ctx context.Context, name string) (Machine, error) {
 
 	_, runs := g.activeHere()
 	stayOff := m.Plan.KeepsOff(name) && (!runs || m.mustStop(g))
-	machine, started, err := h.start(ctx, g.here, stayOff)
+	machine, started, err := h.start(ctx, g.here, guest.StartOptions{StayOff: stayOff})
 	for _, warning := range warningsOf(started) {
 		if !m.Force || warning.String() != started.FormerHostWarning { // in a forced move, stopAll reports what may still run
 			m.leave(g, warning)

@@ -3,6 +3,7 @@ package plan
 import (
 	"cmp"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"tidemark/internal/base/spelling"
 	"tidemark/internal/guest"
 	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/proto/api"
 )
 
 // LocalHypervisor is the libvirt on the machine of the command.
@@ -193,6 +195,31 @@ func (p *Plan) Directories(written []string) (names []string, _ error) {
 
 func (p *Plan) covers(s admin.Scope) bool {
 	return p.Scope.Has(s.DirectoryName) && (p.Scope.Tree || !s.Tree)
+}
+
+// installedFiles matches the plans of tidemark-drill@.service.
+const installedFiles = "/etc/tidemark/plans/*ml"
+
+// Find returns the first plan of a name among the files before, this machine's installed plans and the files after, or nil.
+func Find(name string, before, after []string) *Plan {
+	installed, _ := filepath.Glob(installedFiles) // the pattern is valid
+	for _, file := range slices.Concat(before, installed, after) {
+		if p, err := Read(file); err == nil && p.Name == name {
+			return p
+		}
+	}
+	return nil
+}
+
+// InstalledFor returns [FileFor] for the installed plans that a site has drilled.
+func InstalledFor(drills []api.PlanDrills) func(scope string) string {
+	var plans []*Plan
+	for _, d := range drills {
+		if p := Find(d.Plan, nil, nil); p != nil {
+			plans = append(plans, p)
+		}
+	}
+	return func(scope string) string { return FileFor(plans, scope) }
 }
 
 // FileFor returns the file of the narrowest plan that covers a scope, or "".

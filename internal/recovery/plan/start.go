@@ -32,6 +32,8 @@ const (
 	NotRestored State = "not_restored" // it runs here already, but not from the moment that was asked for
 	Stayed      State = "stayed"       // it has not moved, and runs where it did
 	Down        State = "down"         // it has not moved, and was not seen to run
+	Apart       State = "apart"        // it has migrated here, and its disks have not followed
+	Undecided   State = "undecided"    // a host was lost during its migration
 )
 
 // KeptOff says why a guest is not started.

@@ -170,7 +170,7 @@ func (m *Move) restart(ctx context.Context, g *member, h *host) error {
 		return errors.New("no context reaches its primary")
 	}
 	return m.Log.Do("start again where it ran", g.name.String(), func() error {
-		_, _, err := h.start(ctx, at, false)
+		_, _, err := h.start(ctx, at, guest.StartOptions{})
 		return err
 	})
 }

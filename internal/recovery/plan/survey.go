@@ -47,7 +47,8 @@ type instance struct {
 // trial is the result of [inspector.try].
 type trial struct {
 	guest.Started
-	err error
+	err     error
+	liveErr error // of [survey.tryLive]
 }
 
 // member is what a survey has seen of one directory and its guest.
@@ -195,8 +196,12 @@ func (s *survey) lookAt(ctx context.Context, members []*member) error {
 		}
 		for _, h := range s.hosts {
 			if g.err == nil && h.here && h.err == nil {
-				started, err := h.try(ctx, g)
-				g.trials[h] = trial{started, err}
+				var t trial
+				t.Started, t.err = h.try(ctx, g)
+				if s.Live != nil {
+					t.liveErr = s.tryLive(ctx, g, h)
+				}
+				g.trials[h] = t
 			}
 		}
 	})

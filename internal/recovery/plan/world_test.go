@@ -245,8 +245,8 @@ func (h fakeHost) stop(ctx context.Context, at location, o guest.StopOptions) er
 	return h.do(ctx, h.call(verb, at), func() { h.dir(at.name).domains[h.name] = false })
 }
 
-func (h fakeHost) start(ctx context.Context, at location, stayOff bool) (Machine, guest.Started, error) {
-	if stayOff {
+func (h fakeHost) start(ctx context.Context, at location, o guest.StartOptions) (Machine, guest.Started, error) {
+	if o.StayOff {
 		return Machine{Off: true}, guest.Started{}, h.do(ctx, h.call("define", at), func() { h.dir(at.name).domains[h.name] = false })
 	}
 	return Machine{Probe: fakeProbe{}}, guest.Started{}, h.do(ctx, h.call("start", at), func() {
@@ -255,6 +255,16 @@ func (h fakeHost) start(ctx context.Context, at location, stayOff bool) (Machine
 		if use, _ := h.users(ctx, at, *d.record); len(use.Clients) > 1 || h.name != "east" && !d.moved {
 			h.t.Errorf("%s runs at %q, and its directory has moved: %t", at.name, use.Clients, d.moved)
 		}
+	})
+}
+
+func (h fakeHost) receive(ctx context.Context, from driver, at location, o guest.LiveOptions) (guest.Started, error) {
+	if o.DryRun {
+		return guest.Started{}, h.errors["try "+at.name.Path[1:]]
+	}
+	return guest.Started{}, h.do(ctx, h.call("receive", at), func() {
+		domains := h.dir(at.name).domains
+		domains[from.(fakeHost).name], domains[h.name] = false, true
 	})
 }
 

@@ -108,6 +108,9 @@ const (
 	GuestAwaitsSite       Name = "guest_awaits_site"
 	GuestAwaitsPeers      Name = "guest_awaits_peers"
 	GuestReloadUnfinished Name = "guest_reload_unfinished"
+	GuestLeftOff          Name = "guest_left_off"
+	GuestMoveUnfinished   Name = "guest_move_unfinished"
+	GuestApart            Name = "guest_apart"
 	GuestUnclaimed        Name = "guest_unclaimed"
 	GuestUnwatched        Name = "guest_unwatched"
 )
@@ -486,6 +489,14 @@ func hypervisorRows() []Condition {
 		Summary: "a guest is off, because its reload was interrupted or could not restore it",
 		Do:      "Run `guest reload` again at its host. That restores the guest, or says what is in the way.",
 	}, {
+		Name: GuestLeftOff, Rank: Broken, From: Hosts, Alert: "GuestLeftOff", For: time.Minute,
+		Summary: "a guest is off, because a move or a rollback has stopped it and has not started it again",
+		Do:      "Repeat that command, or run `guest start` at the guest's host.",
+	}, {
+		Name: GuestMoveUnfinished, Rank: Broken, From: Hosts, Alert: "GuestMoveUnfinished",
+		Summary: "a guest is paused, because its migration was interrupted",
+		Do:      "Repeat the live move. It finds out at which host the guest goes on.",
+	}, {
 		Name: GuestPausesAgain, Rank: Broken, From: Hosts, Alert: "GuestPausesAgain",
 		Summary: "a guest pauses again as soon as it is resumed",
 		Do:      "Repair the image that status names, or boot the guest with errors reported.",
@@ -505,6 +516,10 @@ func hypervisorRows() []Condition {
 		Name: GuestAwaitsPeers, Rank: Busy, From: Hosts, Alert: "GuestAwaitsPeers", For: time.Minute,
 		Summary: "the start of a guest waits for other sites, which may have taken it over",
 		Do:      "Repair the link. If you know that the guest runs nowhere else, use `guest start`.",
+	}, {
+		Name: GuestApart, Rank: Lagging, From: Hosts, Alert: "GuestApart", For: 5 * time.Minute,
+		Summary: "a live move has migrated a guest, but its disks are still at the other site",
+		Do:      "Repeat the live move. Until then, the guest needs both hosts and the link.",
 	}, {
 		Name: GuestUnclaimed, Rank: Lagging, From: Hosts, Alert: "GuestUnclaimed", For: 5 * time.Minute,
 		Summary: "a guest runs, but would not be resumed after a pause, because its gateway has no tether on one of its disks",

@@ -53,6 +53,15 @@ func (g guestAt) advice(kind condition.Name) (message string, do hints.Advice) {
 	case condition.GuestReloadUnfinished:
 		return "is off, because its reload has not finished",
 			hints.Do("restore it, or learn what is in the way", g.run("", "guest", "reload", "--", g.domain))
+	case condition.GuestLeftOff:
+		return "is off, because a move or a rollback has not finished", hints.Do("start it, or learn what is in the way", start).
+			Or(leaveOff, g.run("rm", "/var/lib/libvirt/tidemark/"+path.Base(g.uuid)+"-restart"))
+	case condition.GuestMoveUnfinished:
+		return "is paused, because its migration was interrupted", hints.Do("repeat the live move when both hosts answer").
+			Or("only if the other host does not run it, and has not since", g.virsh("resume")).
+			Or("only if the other host runs it, run `guest sync` there, and end this copy", g.virsh("destroy"))
+	case condition.GuestApart:
+		return "runs, but its disks are still at the other site", hints.Do("repeat the live move, which brings the disks too")
 	case condition.GuestAwaitsPeers:
 		return "starts once the other sites have answered",
 			hints.Do("repair the link").Or("if it runs nowhere else", start).Or(leaveOff, cancelStart)

@@ -81,6 +81,10 @@ func (row Row) guestWarnings() (found []Warning) {
 		return []Warning{w.because(g.Host)}
 	}
 
+	if g.LeftOff {
+		do := hints.Do("repeat the move, or start it at a hypervisor", start).Or("if it is no longer needed, run `guest retire`")
+		found = append(found, row.warning(condition.GuestLeftOff, do, "its guest %s was stopped for a move, and no host has started it again", g.Domain))
+	}
 	if g.Unwatched {
 		do := hints.Do("check that host and its libvirt, and there run `systemctl enable --now tidemark-guest-watch` and read that unit's log").
 			Or("if the guest is off or the host is gone, run `guest start` at a hypervisor, or `guest retire --force`")

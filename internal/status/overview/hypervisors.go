@@ -22,6 +22,14 @@ func HypervisorsOf(directories []api.ReportedStatus) []api.Hypervisor {
 			if r.Exposed {
 				h.Exposed = []string{r.Domain}
 			}
+			for _, t := range r.Troubles {
+				switch t.Condition {
+				case api.NoteApart:
+					h.Apart = []string{r.Domain}
+				case api.NoteUnprotected:
+					h.Unprotected = append(h.Unprotected, strings.Split(t.Detail.String(), "/")...)
+				}
+			}
 			all = append(all, h)
 		}
 	}
@@ -29,8 +37,7 @@ func HypervisorsOf(directories []api.ReportedStatus) []api.Hypervisor {
 }
 
 // mergeHypervisors merges the entries that describe the same host, and returns them sorted by host. A merged entry has
-// the first known place of the host's gateway, and each of its exposed guests once. A guest is exposed if a restart of
-// the gateway would give it I/O errors.
+// the first known place of the host's gateway, and each domain of a list once.
 func mergeHypervisors(all []api.Hypervisor) (merged []api.Hypervisor) {
 	byHost := map[string]api.Hypervisor{}
 	for _, h := range all {
@@ -38,28 +45,32 @@ func mergeHypervisors(all []api.Hypervisor) (merged []api.Hypervisor) {
 		known.Host = h.Host
 		known.Gateway = cmp.Or(known.Gateway, h.Gateway)
 		known.Exposed = append(known.Exposed, h.Exposed...)
+		known.Apart = append(known.Apart, h.Apart...)
+		known.Unprotected = append(known.Unprotected, h.Unprotected...)
 		byHost[h.Host] = known
 	}
 	for _, host := range slices.Sorted(maps.Keys(byHost)) {
 		h := byHost[host]
-		slices.Sort(h.Exposed)
-		h.Exposed = slices.Compact(h.Exposed)
+		for _, names := range []*[]string{&h.Exposed, &h.Apart, &h.Unprotected} {
+			slices.Sort(*names)
+			*names = slices.Compact(*names)
+		}
 		merged = append(merged, h)
 	}
 	return merged
 }
 
-// ExposureNotes returns a note for each hypervisor that has exposed guests, which would get I/O errors if their gateway
-// restarted. The notes have the type [Cause], so that they can be shown among the problems, but they have the lowest
+// ExposureNotes returns a note for each hypervisor that has exposed guests, which would get I/O errors in an
+// outage. The notes have the type [Cause], so that they can be shown among the problems, but they have the lowest
 // rank.
 func ExposureNotes(all []api.Hypervisor) (notes []Cause) {
 	for _, h := range all {
 		if len(h.Exposed) == 0 {
 			continue
 		}
-		risk := "a restart of its gateway"
+		risk := "a long outage, or before libvirt 9.2 a restart of its gateway,"
 		if h.Gateway.InSite {
-			risk = "a restart of its gateway or its site"
+			risk = "a long outage, or before libvirt 9.2 a restart of its gateway or its site,"
 		}
 		note := Cause{
 			Condition: "exposed guests", Rank: condition.Noted, What: "host " + h.Host,
@@ -69,6 +80,28 @@ func ExposureNotes(all []api.Hypervisor) (notes []Cause) {
 			Purpose: prose.Sprintf("at host %s, save and restore them, which pauses each", h.Host), Steps: hints.Line{hints.Reload(h.Exposed...)},
 		}
 		notes = append(notes, note.With(reload))
+	}
+	return notes
+}
+
+// DomainNotes returns the notes about each hypervisor's domains that are not protected, or that run apart from their disks.
+func DomainNotes(all []api.Hypervisor) (notes []Cause) {
+	for _, h := range all {
+		if len(h.Unprotected) > 0 {
+			notes = append(notes, Cause{
+				Condition: "unprotected domains", Rank: condition.Noted, What: "host " + h.Host,
+				Message: prose.Sprintf("these domains are not protected: %s; there, run `guest protect` or `guest exclude` for each", strings.Join(h.Unprotected, ", ")),
+				Command: "tidemark help guest protect",
+			})
+		}
+		if len(h.Apart) > 0 {
+			notes = append(notes, Cause{
+				Condition: "guests apart", Rank: condition.Noted, What: "host " + h.Host,
+				Message: prose.Sprintf("the disks of these guests are at the other site, so they need both hosts: %s; a fail-over to this host's site brings them",
+					strings.Join(h.Apart, ", ")),
+				Command: "tidemark help failover",
+			})
+		}
 	}
 	return notes
 }

@@ -162,7 +162,7 @@ func reportedState(r api.GuestReport) GuestState {
 		return slices.ContainsFunc(r.Troubles, func(t api.GuestTrouble) bool { return slices.Contains(names, condition.Name(t.Condition)) })
 	}
 	switch {
-	case has(condition.GuestPaused, condition.GuestNotResumed, condition.GuestPausesAgain):
+	case has(condition.GuestPaused, condition.GuestNotResumed, condition.GuestPausesAgain, condition.GuestMoveUnfinished):
 		return GuestState{Paused, r.Host}
 	case r.Stopped, has(condition.GuestAwaitsSite, condition.GuestAwaitsPeers, condition.GuestNotStarted, condition.GuestReloadUnfinished):
 		return GuestState{Activity: Off}

@@ -203,10 +203,13 @@ func levelOf(r condition.Rank) Level {
 // does not know its reader's key. The command then gets --only-at instead. It connects as the reader has configured,
 // and any site but the named one refuses it.
 func (s *State) withSite(text prose.Text) string {
-	switch {
-	case s.last == nil:
+	if s.last == nil {
 		return text.String()
-	case !s.last.Map.Site.Endpoint.Auth:
+	}
+	if s.last.PlanFile != nil { // without a plan, a fail-over would start no guest
+		text = hints.WithPlan(text, s.last.PlanFile)
+	}
+	if !s.last.Map.Site.Endpoint.Auth {
 		return hints.WithSite(s.last.URL, text)
 	}
 	return hints.Redirect(text, func(step hints.Step) string {

@@ -56,9 +56,11 @@ const (
 
 // Deps are the dependencies of the service.
 type Deps struct {
-	Bus  *bus.Bus
-	Node site.Node
-	Log  *slog.Logger
+	// FindPlans returns [Snapshot].PlanFile for the plans that the site has drilled. It may be nil.
+	FindPlans func([]api.PlanDrills) func(scope string) string
+	Bus       *bus.Bus
+	Node      site.Node
+	Log       *slog.Logger
 	// Version is the program's version, for display.
 	Version string
 	// URL is where the page is served, or empty. The service reports it on request.
@@ -206,11 +208,15 @@ func (s *Service) poll(ctx context.Context) (directories int) {
 		return 0
 	}
 
+	snapshot := Snapshot{Survey: survey, URL: s.deps.Node.URL}
+	if s.deps.FindPlans != nil {
+		snapshot.PlanFile = s.deps.FindPlans(survey.Map.Site.Drills)
+	}
 	s.change(func(state *State) {
 		if err != nil {
 			state.ApplyFailure(time.Now(), failureText(err))
 		} else {
-			state.ApplySnapshot(Snapshot{Survey: survey, URL: s.deps.Node.URL})
+			state.ApplySnapshot(snapshot)
 		}
 		directories = len(state.rows)
 	})

@@ -60,6 +60,7 @@ type Page struct {
 	MorePools    int
 	Nodes        Table
 	Drills       Table
+	Guests       Table
 }
 
 // Headline is the one-sentence summary of a page.
@@ -90,7 +91,7 @@ type DirectoryRow struct {
 // Page builds the overview for a query.
 func (s *State) Page(q Query, now time.Time) Page {
 	p := Page{
-		Frame: s.frame("", now), Query: q, Drills: s.drillTable(),
+		Frame: s.frame("", now), Query: q, Drills: s.drillTable(), Guests: s.guestTable(),
 		Nodes: newTable("nodes", "Nodes", "No node is known.", "Node", "State", "#Directories", "#Free space"),
 	}
 	p.Search = q.Search()
@@ -155,6 +156,8 @@ func (s *State) headline() Headline {
 		return Headline{Good, "Nothing to guard yet", "There is no directory: tidemark image create POOL/DIR/IMAGE --size SIZE"}
 	case s.summary.unprotected > 0:
 		return Headline{Notice, calm, plural(s.summary.unprotected, "directory is", "directories are") + unprotectedText}
+	case s.unprotectedDomains() != "":
+		return Headline{Notice, calm, s.unprotectedDomains()}
 	}
 	return calmHeadline(s.total.Protection, s.summary.unmirrored, "Everything is safe")
 }

@@ -18,6 +18,8 @@ import (
 type Snapshot struct {
 	overview.Survey
 	URL string // where commands reach the site
+	// PlanFile returns the file of the recovery plan for a scope, or "". It may be nil.
+	PlanFile func(scope string) string
 }
 
 // healthy sorts after every rank.
@@ -115,6 +117,7 @@ func (r *row) clientState(id events.ClientID, state string) string {
 
 // State is the fold of the site's snapshots and events.
 type State struct {
+	guests   []overview.GuestLine
 	last     *Snapshot
 	rows     []row          // sorted by rank, then by name
 	index    map[string]int // into rows, by name
@@ -164,6 +167,7 @@ func (s *State) ApplySnapshot(snapshot Snapshot) {
 	warnings := snapshot.Warnings()
 	s.onsets = s.onsets.next(warnings, snapshot.At)
 	s.concerns = lists.Map(snapshot.Causes(warnings), s.onsets.concernOf)
+	s.guests = snapshot.Guests()
 	s.sampleLags(snapshot.At)
 }
 

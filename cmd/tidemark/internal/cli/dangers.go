@@ -49,6 +49,7 @@ func dangers() map[string]danger {
 		"cluster remove":      {question: "Remove the node?", losses: always("the directories and undelivered writes that only this node has are lost")},
 		"dir remove":          {question: "Remove the directory?", losses: inScope(admin.ParseScope, directoryLoss), notForTrees: true},
 		"drill forget":        {question: "Remove these clones?", losses: drillCloneLosses},
+		"guest retire":        {question: "Delete the guest?", losses: always("its definitions, disks and snapshots are deleted at every site, and only backups stay")},
 		"history set":         {question: "Drop that history?", losses: inScope(admin.ParseScope, historyLoss)},
 		"image remove":        {question: "Remove the image?", losses: imageLoss},
 		"image resize":        {question: "Shrink the image?", losses: shrinkLoss},
@@ -66,7 +67,7 @@ func dangers() map[string]danger {
 		"restore":             {question: "Restore the directory?", losses: inScope(admin.ParseScope, restoreLoss), notForTrees: true},
 		"scrub":               {question: "Overwrite them?", losses: always("the blocks in which other copies differ from the trusted one are overwritten"), notForTrees: true},
 		"snap remove":         {question: "Remove the snapshot?", losses: always("what only this snapshot shows is deleted at every site"), notForTrees: true},
-		"snap rollback":       {question: "Roll the image back?", losses: always("what was written since is lost at every site, unless another snapshot or the history has it")},
+		"snap rollback":       {question: "Roll back?", losses: always("what was written since is lost at every site, unless another snapshot or the history has it")},
 	}
 }
 

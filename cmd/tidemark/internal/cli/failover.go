@@ -100,20 +100,7 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 		f.Scope = scope
 		progress := c.Progress()
 		defer progress.End()
-		cfg := c.moveConfig(f.Goal, s, progress)
-		cfg.Find = others.clientsOfPeer
-		if f.from != "" {
-			from, err := contexts.Load(f.from)
-			if err != nil {
-				return err
-			}
-			if !isOperator(from) {
-				return fault.New(fault.Denied, "context %s has the role %s: --from-context needs an operator's", from.Name, from.Role)
-			}
-			cfg.From = c.clientOf(from)
-		}
-
-		m, err := failover.New(ctx, cfg)
+		m, err := c.newMove(ctx, f, s, others, progress)
 		if err != nil {
 			return err
 		}
@@ -125,6 +112,23 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 		return c.move(ctx, m, f.DryRun, progress)
 	})
 	return cmd
+}
+
+// newMove returns the move of directories to the site here that the flags ask for. The caller must close it.
+func (c *cli) newMove(ctx context.Context, f *moveFlags, here *admin.Client, others otherSites, progress *term.Progress) (*failover.Move, error) {
+	cfg := c.moveConfig(f.Goal, here, progress)
+	cfg.Find = others.clientsOfPeer
+	if f.from != "" {
+		from, err := contexts.Load(f.from)
+		if err != nil {
+			return nil, err
+		}
+		if !isOperator(from) {
+			return nil, fault.New(fault.Denied, "context %s has the role %s: --from-context needs an operator's", from.Name, from.Role)
+		}
+		cfg.From = c.clientOf(from)
+	}
+	return failover.New(ctx, cfg)
 }
 
 // moveConfig returns the configuration of a fail-over or a fail-back to the site here. With it, the fail-over shows its

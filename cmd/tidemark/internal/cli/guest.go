@@ -1,16 +1,12 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
-	"maps"
 	"os"
 	"path"
-	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -34,7 +30,8 @@ const hookInputBytesMax = 4 << 20
 func newGuest(c *cli) *cobra.Command {
 	return group("guest", "Protect libvirt guests, and start them at any host",
 		newGuestProtect(c), newGuestReload(c), newGuestRelease(c), newGuestRetire(c), newGuestStart(c),
-		newGuestGrant(c), newGuestSync(c), newGuestList(c), newGuestWatch(c), newGuestHook(c),
+		newGuestDisk(c), newGuestRollback(c), newGuestExclude(c), newGuestGrant(c), newGuestSync(c),
+		newGuestList(c), newGuestWatch(c), newGuestHook(c),
 		newGuestPrepareGateway(c), newGuestAwaitResumes(c),
 	)
 }
@@ -201,29 +198,6 @@ func parseNetworkFlags(pairs []string) (map[string]definition.Network, error) {
 	return networks, nil
 }
 
-func newGuestRetire(c *cli) *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "retire POOL/DIR", Short: "End the protection of a guest that is gone", Args: takes(1, 1),
-		Long: `Run it at the guest's host, after you have undefined the domain, or defined it
-with other disks on purpose. Status, drills and plans then leave the guest out,
-and the hook lets the domain start. It copies and deletes no image.
-
-'guest start --force' brings a retired guest back. To keep a guest with its
-data, use 'guest release' instead.`,
-	}
-	force := cmd.Flags().Bool("force", false, "retire it although it belongs to another host, or its disks are open")
-	return c.atHypervisor(cmd, func(ctx context.Context, site guest.Site, host guest.Host, args []string) error {
-		name, err := admin.ParseDirectory(args[0])
-		if err != nil {
-			return err
-		}
-		if err := guest.Retire(ctx, site, host, name, *force); err != nil {
-			return err
-		}
-		return c.Show(map[string]string{"retired": name.String()}, func(t *term.Table) { t.Row("retired:", name) })
-	})
-}
-
 func newGuestSync(c *cli) *cobra.Command {
 	return c.atHypervisor(&cobra.Command{
 		Use: "sync [DOMAIN]", Short: "Store the definitions of this host's protected guests", Args: takes(0, 1),
@@ -270,100 +244,6 @@ func (c *cli) warnOfGuest(domain, directory string, failure prose.Text, unprotec
 	if len(unprotected) > 0 {
 		c.Warnf("%s would start elsewhere without %s: run `%s` at its host, with --skip if that is meant",
 			domain, strings.Join(unprotected, ", "), hints.Command("guest", "protect", domain, directory))
-	}
-}
-
-func newGuestList(c *cli) *cobra.Command {
-	var flags guestFlags
-	cmd := &cobra.Command{
-		Use: "list", Short: "List the guests of a site", Args: takes(0, 0),
-		Long: `Lists the directories that hold a guest. HOST is the one host that may run it.
-HERE is its state at this machine's libvirt, if there is one, or at --connect.
-
-It also names the exposed guests: those to which a restart of the gateway would
-give I/O errors. 'guest reload' ends that.`,
-	}
-	flags.register(cmd)
-	exposed := cmd.Flags().Bool("exposed", false, "print only the names of this host's exposed guests; needs no site")
-	listAll := c.withClient(func(ctx context.Context, s *admin.Client, _ []string) error {
-		all, err := guest.Site{Client: s, Timeout: c.timeout}.List(ctx)
-		if err != nil {
-			return err
-		}
-		if host, err := flags.open(ctx); err == nil {
-			defer host.Conn.Close()
-			if err := host.Annotate(ctx, all); err != nil {
-				return err
-			}
-		} else if flags != (guestFlags{}) { // a machine without libvirt is an error only if a flag names a hypervisor
-			return err
-		}
-		err = c.Show(term.List(all), func(t *term.Table) { guestRows(t, all) })
-		for _, g := range all {
-			c.warnOfGuest(g.Name, g.Directory, g.Error, g.Unprotected)
-			if g.Left != "" {
-				c.Warn(guest.DepartureAdvice(g.Name, g.Directory, g.Left))
-			}
-		}
-		return err
-	})
-	listExposed := c.action(func(ctx context.Context, _ []string) error { return c.listExposed(ctx, flags) })
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if *exposed {
-			return listExposed(cmd, args)
-		}
-		return listAll(cmd, args)
-	}
-	return cmd
-}
-
-// listExposed prints the names of the hypervisor's exposed guests, which would get I/O errors from a restart of the
-// gateway.
-func (c *cli) listExposed(ctx context.Context, flags guestFlags) error {
-	host, err := flags.open(ctx)
-	if err != nil {
-		return err
-	}
-	defer host.Conn.Close()
-	names, err := host.Exposed(ctx)
-	if err != nil {
-		return err
-	}
-	return c.Show(term.List(names), func(t *term.Table) {
-		for _, name := range names {
-			t.Line(name)
-		}
-	})
-}
-
-// guestRows prints the table of `guest list`. Below it, for each host, it names the exposed guests, which would get I/O
-// errors from a restart of the gateway, and the command that ends their exposure.
-func guestRows(t *term.Table, all []guest.Summary) {
-	t.Row("DIRECTORY", "ROLE", "DOMAIN", "STATE", "HOST", "HERE", "UNPROTECTED", "STORED")
-	for _, g := range all {
-		role, stored := "replica", "-"
-		if g.Primary {
-			role = "primary"
-		}
-		if !g.Stored.IsZero() {
-			stored = g.Stored.Format(time.RFC3339)
-		}
-		state := cmp.Or(string(g.Left), string(g.Phase), "unknown")
-		stateHere := cmp.Or(string(g.State), "-")
-		outside := disksOutside(g.Unprotected, g.Skipped)
-		t.Row(g.Directory, role, cmp.Or(g.Name, "-"), state, cmp.Or(g.Host, "-"), stateHere, outside, stored)
-	}
-
-	exposed := map[string][]string{}
-	for _, g := range all {
-		if g.Exposed {
-			exposed[g.Host] = append(exposed[g.Host], g.Name)
-		}
-	}
-	for _, host := range slices.Sorted(maps.Keys(exposed)) {
-		t.Gap()
-		t.Message("exposed to I/O errors at a restart of the gateway: " + strings.Join(exposed[host], ", "))
-		t.Line(prose.Sprintf("at host %s, end that with: %s", host, hints.Reload(exposed[host]...).Text()))
 	}
 }
 

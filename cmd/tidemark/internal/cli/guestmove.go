@@ -30,7 +30,7 @@ const protectedIn = "is protected in"
 func newGuestProtect(c *cli) *cobra.Command {
 	var attach string
 	var disks guest.Choice
-	history := flagvalue.Retention{Duration: flagvalue.Duration(move.HistoryDefault)}
+	history := flagvalue.Retention{Duration: flagvalue.Duration(guest.HistoryDefault)}
 	cmd := &cobra.Command{
 		Use: "protect DOMAIN POOL/DIR", Short: "Move a libvirt domain's disks into a directory, while it runs", Args: takes(2, 2),
 		Long: `Copies each disk of a running or stopped domain to an image, switches the domain

@@ -30,7 +30,8 @@ const planMoveHelp = `
 
 With --plan it also stops the libvirt guests where they run, and starts them here in the
 plan's order. It then exits with 0 only if all of them came up. The argument may be left
-out, or selects a part of the plan, such as one guest. --only selects several.`
+out, or selects a part of the plan, such as one guest. --only selects several.
+With --live the running guests migrate, one at a time, and are not shut down.`
 
 func newPlan(c *cli) *cobra.Command {
 	return group("plan", "Check recovery plans", &cobra.Command{
@@ -63,6 +64,7 @@ type planFlags struct {
 	file, report   string
 	at             *flagvalue.PointInTime
 	ignoreProblems bool
+	live           bool
 }
 
 // define adds --plan and its related flags to cmd, which is `failover` or `failback`. It also sets the check of the
@@ -71,13 +73,14 @@ func (f *planFlags) define(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.file, "plan", "", "the `file` of a recovery plan: move its guests too")
 	cmd.Flags().BoolVar(&f.ignoreProblems, "ignore-problems", false, "with --plan: stop the guests although some may not start here")
 	cmd.Flags().StringVar(&f.report, "report", "", "with --plan: write an HTML report to this `file`, or into this folder")
+	cmd.Flags().BoolVar(&f.live, "live", false, "with --plan: migrate the running guests, and leave the others off")
 	f.at = atFlag(cmd, "with --plan: start the guests from this moment")
 	cmd.MarkFlagsMutuallyExclusive("dry-run", "report")
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if f.file != "" {
 			return takes(0, 1)(cmd, args)
 		}
-		for _, flag := range []string{"plan", "at", "ignore-problems", "report"} {
+		for _, flag := range []string{"plan", "at", "ignore-problems", "report", "live"} {
 			if cmd.Flags().Changed(flag) {
 				return fmt.Errorf("--%s needs a plan: write --plan FILE", flag)
 			}
@@ -93,6 +96,12 @@ func (f *moveFlags) read(args []string) (scope admin.Scope, p *plan.Plan, err er
 	if f.file == "" {
 		scope, err = admin.ParsePoolScope(args[0])
 		return scope, nil, err
+	}
+	switch {
+	case f.live && f.Force:
+		return scope, nil, fault.New(fault.Usage, "--live needs both hosts, and --force is for one that is lost: leave one out")
+	case f.live && f.at.PointInTime != (api.PointInTime{}):
+		return scope, nil, fault.New(fault.Usage, "--live keeps the guests running, so they cannot go back to the moment of --at: leave one out")
 	}
 	if p, err = plan.Read(f.file); err != nil {
 		return scope, nil, err
@@ -149,6 +158,9 @@ func (c *cli) moveGuests(
 	if f.Back {
 		cfg.Action = plan.Failback
 	}
+	if f.live {
+		cfg.Live = c.liveMove(others, f, directories.Here, progress)
+	}
 	m := plan.NewMove(cfg, directories)
 	defer m.Close()
 
@@ -196,6 +208,35 @@ func (c *cli) moveGuests(
 		}
 	}
 	return cmp.Or(failure, err)
+}
+
+// liveMove returns what a recovery plan needs to migrate its guests to the site here.
+func (c *cli) liveMove(others otherSites, f *moveFlags, here *admin.Client, progress *term.Progress) *plan.Live {
+	return &plan.Live{
+		Switch: func(ctx context.Context, directories []string) (failover.Report, error) {
+			some := *f
+			some.Only = directories
+			m, err := c.newMove(ctx, &some, here, others, progress)
+			if err != nil {
+				return failover.Report{}, err
+			}
+			defer m.Close()
+			intended, err := m.Check(ctx)
+			if err != nil || intended.Refused() {
+				return failover.Report{}, cmp.Or(err, intended.Err)
+			}
+			return m.Run(ctx)
+		},
+		Progress: func(guest string, done, total uint64) {
+			if stage := "migrating " + guest; progress.Stage() != stage && !c.JSON() {
+				progress.SetUnit(quantity.Size)
+				progress.Begin(stage)
+			}
+			if !c.JSON() {
+				progress.Update(done, total)
+			}
+		},
+	}
 }
 
 // printStep prints a finished step of a recovery plan, with the output of the program that the step ran. A program's output

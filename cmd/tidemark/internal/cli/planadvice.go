@@ -15,9 +15,6 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// planFiles matches the plans of tidemark-drill@.service.
-const planFiles = "/etc/tidemark/plans/*ml"
-
 // drilledLink returns the path of a symbolic link that remembers the file of the named recovery plan, or "" if the user
 // has no home folder. One link points to the file of this user's last passed drill, and another to the file of the last
 // failed drill. The parameter passed selects between them.
@@ -57,18 +54,12 @@ func rememberDrilled(name, file string, passed bool) {
 // better than none, because a fail-over without a plan starts no guest.
 func drilledPlans(drills []api.PlanDrills) (plans []*plan.Plan) {
 	for _, d := range drills {
-		files, _ := filepath.Glob(planFiles) // the pattern is valid
-		if file, err := os.Readlink(drilledLink(d.Plan, true)); err == nil {
-			files = slices.Insert(files, 0, file)
+		lastFile := func(passed bool) []string {
+			file, _ := os.Readlink(drilledLink(d.Plan, passed)) // an empty name has no plan
+			return []string{file}
 		}
-		if file, err := os.Readlink(drilledLink(d.Plan, false)); err == nil {
-			files = append(files, file)
-		}
-		for _, file := range files {
-			if p, err := plan.Read(file); err == nil && p.Name == d.Plan {
-				plans = append(plans, p)
-				break
-			}
+		if p := plan.Find(d.Plan, lastFile(true), lastFile(false)); p != nil {
+			plans = append(plans, p)
 		}
 	}
 	return plans

@@ -126,7 +126,7 @@ func treeRefusals() map[string]string {
 		"journal export":  "a file holds one journal",
 		"journal import":  "a file holds one journal",
 		"journal reset":   "it gives up what one damaged journal has lost, and would cut off the replicas of healthy ones",
-		"snap rollback":   "name one image in it, or use `restore` to put whole directories back",
+		"snap rollback":   "name one directory or one image in it",
 	}
 }
 

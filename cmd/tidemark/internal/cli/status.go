@@ -55,6 +55,7 @@ type siteStatus struct {
 	Protection  []overview.PoolProtection `json:"protection"`
 	Drills      []api.PlanDrills          `json:"drills,omitempty"`
 	Hypervisors []api.Hypervisor          `json:"hypervisors,omitempty"`
+	Guests      []overview.GuestLine      `json:"guests,omitempty"`
 	// AdmitQemu is as in [api.Report].
 	AdmitQemu []string `json:"admit_qemu,omitempty"`
 
@@ -148,6 +149,7 @@ func statusOf(survey admin.Survey) siteStatus {
 
 	status.transitions = survey.TransitionNotes()
 	status.Hypervisors = survey.Reports.Hypervisors
+	status.Guests = survey.Guests()
 	status.AdmitQemu = survey.Reports.AdmitQemu
 	status.notes = status.guestNotes()
 	if len(survey.SingleMasters) > 0 {
@@ -165,7 +167,7 @@ func statusOf(survey admin.Survey) siteStatus {
 }
 
 func (s siteStatus) guestNotes() []overview.Cause {
-	return append(overview.ExposureNotes(s.Hypervisors), overview.ConfinementNotes(s.AdmitQemu)...)
+	return slices.Concat(overview.DomainNotes(s.Hypervisors), overview.ExposureNotes(s.Hypervisors), overview.ConfinementNotes(s.AdmitQemu))
 }
 
 // nodesOf groups instances by node, in the order of the nodes' names.
@@ -220,6 +222,10 @@ func (s siteStatus) table(t *term.Table) {
 		t.Message(line)
 	}
 
+	if len(s.Guests) > 0 {
+		t.Gap()
+		guestTable(t, s.Guests)
+	}
 	t.Gap()
 	protectionRows(t, s.Protection)
 	t.Gap()

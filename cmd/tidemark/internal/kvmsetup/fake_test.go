@@ -14,6 +14,7 @@ import (
 	"strings"
 	"testing"
 
+	"tidemark/events"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 )
@@ -37,6 +38,7 @@ type fakeHost struct {
 	pools       map[string][]directory
 	peers       []peer
 	follows     []string
+	schedules   []api.Schedule
 	keys        []api.AccessKey
 	contexts    map[[2]string]storedContext // by folder and name; Creds is the key itself
 	active      map[string]bool
@@ -223,7 +225,9 @@ func (h *fakeHost) run(ctx context.Context, input string, args ...string) result
 		return succeedsIf(os.RemoveAll(h.root+last) == nil)
 	case "apparmor_parser":
 		h.restarted = append(h.restarted, last)
-	case "chown", "mkdir", "sync", "connect":
+	case "mkdir":
+		return succeedsIf(os.MkdirAll(h.root+last, 0o755) == nil)
+	case "chown", "sync", "connect":
 	default:
 		h.t.Fatalf("no model of %q", args)
 	}
@@ -295,7 +299,16 @@ func (h *fakeHost) tidemark(input string, args []string) result {
 			}
 		}
 		return reply(available)
-	case "mirror defaults", "mirror set":
+	case "pool list":
+		return reply(lists.Map(slices.Sorted(maps.Keys(h.pools)), func(name string) api.Pool { return api.Pool{Pool: name} }))
+	case "schedule create":
+		if len(h.schedules) > 0 {
+			return refusal("exists")
+		}
+		h.schedules = []api.Schedule{{Name: args[3], Backup: events.BackupSettings{Repo: args[slices.Index(args, "--backup")+1]}}}
+	case "schedule list":
+		return reply(h.schedules)
+	case "mirror defaults", "mirror set", "backup reload", "backup init", "backup list":
 	default:
 		h.t.Fatalf("no model of tidemark %q", args)
 	}

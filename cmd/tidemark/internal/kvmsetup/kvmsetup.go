@@ -8,7 +8,7 @@
 //
 //   - machine.go runs programs at this host, and host.go at either one.
 //   - steps.go lists what one host may ask of the other.
-//   - site.go, gateway.go and notify.go change this host's files and units.
+//   - site.go, gateway.go, notify.go and backup.go change this host's files and units.
 //   - pair.go pairs two hosts, keys.go gives them keys, and replace.go pairs with a reinstalled host.
 package kvmsetup
 
@@ -35,6 +35,9 @@ const usage = `Sets up two KVM hosts that protect each other's guests. Run it as
   tidemark-kvm-setup notify URL HEARTBEAT [root@HOST HEARTBEAT]
                                           makes this site, and that of HOST, send messages to URL and call a heartbeat;
                                           restarts them, which pauses guests for a moment. Each URL may be @FILE.
+  tidemark-kvm-setup backup FILE [root@HOST]
+                                          makes this site, and that of HOST, back up all guests every night, to the repository
+                                          that FILE describes; for a folder it restarts them, which pauses guests for a moment
   tidemark-kvm-setup gateway in-site|apart
                                           from the next boot, runs the gateway in the site's process, which is faster and
                                           the default for a new site, or in its own
@@ -109,6 +112,8 @@ func (s setup) command(line []string) func(context.Context) error {
 	case name == "pair" && len(args) == 3 && replace >= 0:
 		args = slices.Concat(args[:replace], args[replace+1:])
 		return func(ctx context.Context) error { return s.replace(ctx, args[0], args[1]) }
+	case name == "backup" && len(args) <= 2:
+		return func(ctx context.Context) error { return s.backup(ctx, args[0], args[1:]) }
 	case name == "notify" && (len(args) == 2 || len(args) == 4):
 		return func(ctx context.Context) error { return s.notify(ctx, args[0], args[1], args[2:]) }
 	}

@@ -7,6 +7,8 @@ import (
 	"net"
 	"regexp"
 	"strings"
+
+	"tidemark/internal/guest"
 )
 
 const (
@@ -37,11 +39,11 @@ func (s setup) startSite(ctx context.Context, name, address string) error {
 	}
 
 	if !s.exists("/var/lib/tidemark/" + name) { // an existing host keeps its set-up
-		if err := s.placeGateway(ctx, inSite, name); err != nil {
+		if err := errors.Join(s.placeGateway(ctx, inSite, name), s.setVariable(guest.SettingsFile, guest.WeekSetting, "true")); err != nil {
 			return err
 		}
 	}
-	if err := s.setVariable(siteSettings(name), listenVariable, address); err != nil {
+	if err := s.setAddress(ctx, name, address); err != nil {
 		return err
 	}
 	here := s.here()
@@ -61,6 +63,24 @@ func (s setup) startSite(ctx context.Context, name, address string) error {
 	}
 	s.sayf("site %s listens at %s", name, address)
 	return nil
+}
+
+// setAddress sets the address at which a site listens, and restarts a site that runs with another.
+func (s setup) setAddress(ctx context.Context, name, address string) error {
+	here := s.here()
+	had, err := s.variable(siteSettings(name), listenVariable)
+	restarts := had != "" && had != address && here.isActive(ctx, siteUnit(name))
+	if err == nil && restarts {
+		err = here.checkSiteRestart(ctx)
+	}
+	if err == nil {
+		err = s.setVariable(siteSettings(name), listenVariable, address)
+	}
+	if err != nil || !restarts {
+		return err
+	}
+	s.warnf("the site restarts, because it listened at %s: see 'A host gets another address' in the guide for the other host", had)
+	return here.do(ctx, "systemctl", "restart", siteUnit(name))
 }
 
 // checkAddress returns an address as HOST:PORT, and fails unless it belongs to this host. With any other address, the

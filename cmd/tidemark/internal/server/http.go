@@ -9,6 +9,7 @@ import (
 
 	"tidemark/internal/daemon/telemetry"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/recovery/plan"
 	"tidemark/internal/status/overview"
 	"tidemark/services/notifier/dashboard"
 )
@@ -101,7 +102,7 @@ func (p *process) createDashboard() error {
 	var err error
 	p.dashboard, err = dashboard.New(dashboard.Deps{
 		Bus: p.bus, Node: p.node, Log: p.log.With("part", "dashboard"), Version: Version().Version,
-		URL: scheme + p.http.Addr().String() + "/",
+		URL: scheme + p.http.Addr().String() + "/", FindPlans: plan.InstalledFor,
 	})
 	return err
 }

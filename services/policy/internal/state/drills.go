@@ -131,7 +131,7 @@ func (s *State) EndDrill(r api.DrillEndRequest, now events.Instant) (events.Fact
 	switch err := s.checkPlan(r.Plan); {
 	case err != nil:
 		return nil, err
-	case r.Up < 0 || r.Up > r.Guests || r.Seconds < 0 || r.DataAgeSeconds < 0:
+	case r.Up < 0 || max(r.Up, len(r.EachGuest())) > r.Guests || r.Seconds < 0 || r.DataAgeSeconds < 0:
 		return nil, fault.New(fault.Usage, "a drill's result has no negative figures, and no more guests up than guests")
 	case r.Passed && (r.Up == 0 || r.Up < r.Guests):
 		return nil, fault.New(fault.Usage, "a drill in which %d of %d guests came up has not passed", r.Up, r.Guests)
