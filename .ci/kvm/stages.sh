@@ -1,7 +1,9 @@
 # The stages, in their order. The first three make new hosts with the previous release, and guide with this one. Unless its comment
 # says otherwise, each of the others finds the guests running at east and leaves them so, and can be repeated.
-STAGES=(upgrade_and_reboot advised_restart access upgrade guide messages reboot_without_dns killed_gateway killed_site removal redefined
-	full_disk outage rollback east_lost east_returns way_back planned_move paused_fail_over way_back replace_east replace_west logins both_hosts)
+STAGES=(upgrade_and_reboot advised_restart access upgrade guide messages patch live_refusals by_hand live_killed live_cut
+	guest_table disks guest_rollback backups new_guests week_yields new_address reboot_without_dns killed_gateway killed_site
+	removal redefined full_disk outage rollback east_lost east_returns way_back planned_move paused_fail_over way_back
+	replace_east replace_west logins both_hosts)
 
 PLAN=/etc/tidemark/plans/vms.toml
 GATEWAY='tidemark-gateway.socket tidemark-gateway.service'

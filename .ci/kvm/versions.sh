@@ -1,6 +1,7 @@
 # Hosts that are upgraded one at a time: Debian 12 has libvirt 9.0, and Debian 13 has 11.3. web has a BIOS, and db has UEFI
 # and a TPM. The stages made_at_* make new hosts, and the others need the hosts of the last of those.
-VERSION_STAGES=(made_at_old there_and_back lacking_at_new made_at_new older_machine there_and_back reconnect lacking_at_old)
+VERSION_STAGES=(made_at_old live_there_and_back there_and_back lacking_at_new made_at_new reload_at_new older_machine there_and_back
+	reconnect lacking_at_old)
 
 # mixed_hosts EAST'S-RELEASE WEST'S-RELEASE
 mixed_hosts() {
@@ -21,6 +22,24 @@ stage_there_and_back() {
 	stage_planned_move
 	awk '$3 == "db" && !seen[$4]++ { print; if (NF != 8 || $7 != boots || $8 != boots) exit 1; boots++ } END { if (boots < 3) exit 1 }' \
 		boots=0 "$work/records" || fail 'db has not found the UEFI variables and the TPM state of its last boot'
+}
+
+migrate_there_and_back() {
+	eventually on west "tidemark plan check $PLAN"
+	on west "$(live_move west)"
+	settled_at west
+	on west "$(live_move east)"
+	settled_at east
+}
+
+stage_live_there_and_back() { without_reboot migrate_there_and_back; }
+
+# The guests were protected while they ran. Their disks reconnect, but only the reload makes a long outage pause them.
+stage_reload_at_new() {
+	eventually prints east 'tidemark guest list' '^exposed .*: db, web$'
+	without_reboot follow 'Reload the guests'
+	shorten_patience
+	without_reboot pause_between 'systemctl stop tidemark-site@east' 'systemctl start tidemark-site@east'
 }
 
 # A guest of the newer host has a machine type that the older one lacks, until the plan replaces it.
