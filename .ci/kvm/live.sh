@@ -124,7 +124,7 @@ interrupt() {
 	fi
 	let_go
 	eventually on west '! systemctl --quiet is-active live-move'
-	[[ $2 != sent || $3 == west ]] || await_condition west guest_move_unfinished
+	[[ $* != 'kill sent east' ]] || await_condition west guest_move_unfinished
 	mend_link
 	# When the interrupted migration ends, libvirt brings its low speed back. That takes many passes over the memory, in which the
 	# emulator of qemu before 9.0 can miss changed pages.
