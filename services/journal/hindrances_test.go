@@ -18,9 +18,9 @@ func TestCurrentHindrance(t *testing.T) {
 		silent time.Duration
 		want   api.HindranceKind
 	}{
-		"the replica knows best":         {siteHindrance{ago(api.HindrancePaused, 2), ago(api.HindranceUnexplained, 1)}, time.Minute, api.HindrancePaused},
-		"a paused site has died":         {siteHindrance{ago(api.HindrancePaused, 13), ago(api.HindranceUnexplained, 11)}, time.Minute, ""},
-		"a paused replayer has died":     {siteHindrance{ago(api.HindrancePaused, 13), ago(api.HindranceUnhosted, 1)}, time.Minute, api.HindranceUnhosted},
+		"the replica knows best":         {siteHindrance{told: ago(api.HindrancePaused, 2), found: ago(api.HindranceUnexplained, 1)}, time.Minute, api.HindrancePaused},
+		"a paused site has died":         {siteHindrance{told: ago(api.HindrancePaused, 13), found: ago(api.HindranceUnexplained, 11)}, time.Minute, ""},
+		"a paused replayer has died":     {siteHindrance{told: ago(api.HindrancePaused, 13), found: ago(api.HindranceUnhosted, 1)}, time.Minute, api.HindranceUnhosted},
 		"the site gives no reason":       {siteHindrance{found: ago(api.HindranceUnexplained, 1)}, 8 * time.Second, api.HindranceUnexplained},
 		"it answered before its silence": {siteHindrance{found: ago(api.HindranceUnexplained, 7)}, 8 * time.Second, ""},
 		"it has not answered for long":   {siteHindrance{found: ago(api.HindranceUnexplained, 20)}, time.Minute, ""},
