@@ -41,6 +41,9 @@ func RetireDomain(ctx context.Context, site Site, host Host, name events.Directo
 	if err != nil {
 		return err
 	}
+	if err := dir.checkNotReplica(ctx); err != nil {
+		return err
+	}
 	if _, err := dir.checkPrimary(ctx); err != nil {
 		return err
 	}

@@ -1,11 +1,15 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"strings"
 
+	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/prose"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/record"
@@ -20,9 +24,40 @@ type owned struct {
 	warnings []prose.Text
 }
 
-// own finds a protected domain and the primary of its directory.
+// DirectoryOf returns the directory of the protected domain with a name. It returns any other name unchanged.
+func (h Host) DirectoryOf(ctx context.Context, name string) string {
+	if d, err := h.domain(ctx, name); err == nil && d.lasting() {
+		return d.label().Directory
+	}
+	return name
+}
+
+// domainOf returns the domain whose directory has a name. It returns any other name unchanged.
+func (h Host) domainOf(ctx context.Context, name string) string {
+	if directory, err := admin.ParseDirectory(name); err == nil && strings.Contains(name, "/") {
+		all, _ := h.domains(ctx) // the search for the domain reports a failure
+		if d, found := lists.Find(all, func(d defined) bool { return d.belongsTo(directory) }); found {
+			return d.Name
+		}
+	}
+	return name
+}
+
+// checkNotReplica sends the user of a replica to the guest's host, and not to a fail-over.
+func (d directory) checkNotReplica(ctx context.Context) error {
+	if d.Role == events.Master {
+		return nil
+	}
+	r, err := d.read(ctx)
+	if err != nil || r.Permit.Host == "" {
+		return fault.New(fault.NotPrimary, "%s is a replica at this site: run the command at a host of its primary's site", d.name)
+	}
+	return fault.New(fault.NotPrimary, "%s is a replica at this site: run the command at the guest's host %s, with its primary's site", d.name, r.Permit.Host)
+}
+
+// own finds a protected domain, by its name or its directory's, and the primary of that directory.
 func (h Host) own(ctx context.Context, site Site, name string) (*owned, error) {
-	d, err := h.domain(ctx, name)
+	d, err := h.domain(ctx, h.domainOf(ctx, name))
 	switch {
 	case errors.Is(err, hypervisor.ErrNotFound):
 		return nil, errNoDomain(h, name)
@@ -41,7 +76,7 @@ func (h Host) own(ctx context.Context, site Site, name string) (*owned, error) {
 	if g.permits, err = h.permits(ctx, d.UUID); err != nil {
 		return nil, err
 	}
-	return g, g.dir.checkAdmitsGuests(ctx)
+	return g, cmp.Or(g.dir.checkNotReplica(ctx), g.dir.checkAdmitsGuests(ctx))
 }
 
 // checkPermit returns the guest's record, and fails unless the guest is fully protected, and this host's alone.

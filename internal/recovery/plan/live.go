@@ -73,7 +73,7 @@ type liveRun struct {
 func (m *Move) runLive(ctx context.Context, r *Report) (err error) {
 	l := &liveRun{Move: m, report: r, failed: map[string]Result{}}
 	starter := m.starter()
-	starter.Start = l.bring
+	starter.Start, starter.Step = l.bring, "move"
 	r.Guests, err = starter.Run(ctx, m.names((*member).isGuest))
 	for i, result := range r.Guests {
 		if failed, found := l.failed[result.Guest]; found {

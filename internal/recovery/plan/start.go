@@ -73,6 +73,8 @@ type Starter struct {
 	Log    *Log
 	// Start starts a guest, or finds it running. It is called concurrently.
 	Start func(ctx context.Context, guest string) (Machine, error)
+	// Step names that in the log; default: start.
+	Step string
 	// Checked, if set, is called as soon as a started guest has passed or failed its check, also concurrently.
 	Checked func(ctx context.Context, r Result)
 }
@@ -151,7 +153,7 @@ func (s Starter) start(ctx context.Context, guest string) (m Machine, err error)
 	if err := context.Cause(ctx); err != nil {
 		return m, err
 	}
-	err = s.Log.Do("start", guest, func() error {
+	err = s.Log.Do(cmp.Or(s.Step, "start"), guest, func() error {
 		m, err = s.Start(ctx, guest)
 		return err
 	})

@@ -22,9 +22,11 @@ func (s *State) guestTable() Table {
 		if g.Directory != "" {
 			name.Link = directoryURL(g.Directory)
 		}
-		protected := Cell{Text: g.Protected, Mark: Notice}
+		protected := Cell{Text: g.Protected, Mark: Warning}
 		if g.Safe {
 			protected.Mark = Good
+		} else if g.Directory == "" { // that is only a note
+			protected.Mark = Notice
 		}
 		protected.Mark = s.current(protected.Mark)
 		t.add(name, text(g.Host), text(g.State), protected, text(g.Loses), text(g.Drill), text(g.Backup))

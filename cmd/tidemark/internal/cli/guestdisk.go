@@ -106,7 +106,7 @@ that --to takes. After an interruption, run the same command again.`,
 			}
 			target := o.Snapshot
 			if result.Time != 0 {
-				target = result.Time.Time().UTC().Format(time.RFC3339)
+				target += " (its last change before that was at " + result.Time.Time().UTC().Format(time.RFC3339) + ")"
 			}
 			t.Line(result.Domain + " is back at " + target + ", and " + state)
 			t.Line(prose.Sprintf("to undo that: %s", hints.Here("guest", "rollback", result.Domain, "--to", result.Kept).Text()))

@@ -31,12 +31,13 @@ data, use 'guest release' instead.
 
 With --delete it shuts the guest down, undefines it, and deletes its directory with
 all snapshots. It does the same at the other sites and their hosts, or prints the
-command for a site of which it has no context. Backups stay.`,
+command for a site of which it has no context. Backups stay, and so do the files
+that the guest had before 'guest protect'. In a script, it does not ask.`,
 	}
 	force := cmd.Flags().Bool("force", false, "retire it although it belongs to another host, or its disks are open")
 	deletes := cmd.Flags().Bool("delete", false, "also delete the guest's domains and disks, at all sites")
 	return c.atHypervisor(cmd, func(ctx context.Context, site guest.Site, host guest.Host, args []string) error {
-		name, err := admin.ParseDirectory(args[0])
+		name, err := admin.ParseDirectory(host.DirectoryOf(ctx, args[0]))
 		switch {
 		case err != nil:
 			return err
