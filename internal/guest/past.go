@@ -13,7 +13,7 @@ import (
 // HistoryDefault is long enough for a drill to find a moment, and costs little space.
 const HistoryDefault = time.Hour
 
-// WeekSetting, if it is true in [SettingsFile], makes a host give its new guests the schedule [api.GuestWeek].
+// WeekSetting is true in [SettingsFile] at a host that gives its new guests the schedule [api.GuestWeek].
 const WeekSetting = "TIDEMARK_GUEST_WEEK"
 
 // KeepPast gives a guest's directory a history of that length, unless it has one or the length is zero. A new guest also gets the

@@ -105,7 +105,7 @@ func (l *liveRun) bring(ctx context.Context, name string) (Machine, error) {
 		return Machine{}, errors.New("no hypervisor of this site answers")
 	}
 	runs := len(g.active()) > 0
-	if err := cmp.Or(ctx.Err(), l.depart(ctx, g, to)); err != nil {
+	if err := l.depart(ctx, g, to); err != nil {
 		return Machine{}, err
 	}
 
@@ -138,9 +138,12 @@ func (l *liveRun) bring(ctx context.Context, name string) (Machine, error) {
 // depart takes a guest from the other site's hypervisors: it migrates to the host to if it runs there, and otherwise only gives up
 // its permit.
 func (l *liveRun) depart(ctx context.Context, g *member, to *host) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
 	name := g.name.String()
 	away, runs := g.activeAway()
-	if ctx.Err() != nil || (!runs && len(g.active()) > 0) {
+	if !runs && len(g.active()) > 0 {
 		return nil
 	}
 	if !runs {
