@@ -39,7 +39,8 @@ stage_reload_at_new() {
 	eventually prints east 'tidemark guest list' '^exposed .*: db, web$'
 	without_reboot follow 'Reload the guests'
 	shorten_patience
-	without_reboot pause_between 'systemctl stop tidemark-site@east' 'systemctl start tidemark-site@east'
+	# The gateway is in the site's process, so qemu first tries to reconnect, for 300 s.
+	within=400 without_reboot pause_between 'systemctl stop tidemark-site@east' 'systemctl start tidemark-site@east'
 }
 
 # A guest of the newer host has a machine type that the older one lacks, until the plan replaces it.
