@@ -131,7 +131,9 @@ func withRecords(lines []overview.GuestLine, all []guest.Summary) []overview.Gue
 			})
 		}
 		line := &lines[i]
-		if line.State == "unknown" && g.State != "" {
+		if g.Host != "" && g.Host != line.Host { // after a migration by hand, the record is ahead of the site's status
+			line.Host, line.State = g.Host, "unknown"
+		} else if line.State == "unknown" && g.State != "" {
 			line.State = strings.Replace(string(g.State), string(hypervisor.Stopped), "off", 1)
 		}
 		switch {
